@@ -58,6 +58,7 @@ from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
 from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.member.changes import UserEvent
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager
@@ -521,7 +522,7 @@ class FakeNode(InlineNode):
         if node_name not in self._cluster:
             self._connect(FakeNode(node_name, nick))
         home = self._cluster[node_name]
-        person = home.peer.chat.people.nicks.find_local(nick)
+        person = chat_of(home.peer).people.nicks.find_local(nick)
         if person is None:
             person = home.people.create_bot(nick)
         remote = RemotePerson(person.id, home, observer=self)
@@ -546,7 +547,8 @@ class FakeNode(InlineNode):
         conversation: Conversation
         if room.startswith("@"):
             local = (
-                self.peer.chat.people.nicks.find_local(room[1:]) or self.owner.person
+                chat_of(self.peer).people.nicks.find_local(room[1:])
+                or self.owner.person
             )
             conversation = self.view(local.id).names.direct(sender.id)
         else:

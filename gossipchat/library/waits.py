@@ -18,6 +18,7 @@ from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
 from gossipchat.gossip.replication.events import CompareLogs
 from gossipchat.member.async_utils import POLL_INTERVAL
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.storage.messages.broadcasts import (
     last_readable_position,
@@ -59,7 +60,7 @@ class Wait:
         self._now = member.reactor.seconds
         self._replication = member.peer.replication
         self._catch_up = self._replication.catch_up
-        self._copies = member.peer.chat.receipts.copies
+        self._copies = chat_of(member.peer).receipts.copies
         self._timeout = inf if timeout is None else timeout
         self._deadline = self._now() + self._timeout
         self._failure = ""
@@ -73,7 +74,7 @@ class Wait:
             await self._pause(self._describe_fetching(), COMPARISON_INTERVAL)
 
         # A later notice would end the subscription that the program is about to start.
-        while self._member.peer.chat.news.has_unreported_expiry:
+        while chat_of(self._member.peer).news.has_unreported_expiry:
             self._member.driver.feed(ReportExpired())
             await self._pause("some entries have expired before they could be fetched")
 

@@ -6,6 +6,7 @@ data directory belongs to a team.
 """
 
 import os
+from collections.abc import Iterator
 from functools import partial
 from typing import get_args
 
@@ -13,8 +14,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import DecodeError, RefusedError, StorageError
+from gossipchat.base.status import TeamStatus
 from gossipchat.base.types import Address
+from gossipchat.base.warnings import Problem
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.member.async_utils import deferred
 from gossipchat.member.config.settings import NodeSettings
@@ -24,6 +28,7 @@ from gossipchat.member.net.transport import Transport
 from gossipchat.node.datadir import team_files
 from gossipchat.node.team_peer import TeamPeer
 from gossipchat.team.admission.events import BeaconReceived, DialSeed, TrustLink
+from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.roster.events import RosterChanged
 from gossipchat.team.sync import events
 from gossipchat.team.sync.machine import TeamMachine
@@ -67,12 +72,31 @@ class TeamDevice:
             self.machine = TeamMachine(key, stored, random_bytes=os.urandom)
         except DecodeError:
             raise team_files.newer_team_error(settings.data) from None
+        self.id: bytes = self.roster.team.id
         self.keyring = KeyRing(self.machine.keys)
         self.file = team_files.TeamFile(settings.data)
         self.make_peer = partial(TeamPeer, self.machine)
         self._write_lock = DeferredLock()
         self._is_closed = False
         self._is_failing = False
+
+    @property
+    def roster(self) -> TeamRoster:
+        """The current roster."""
+        return self.machine.roster
+
+    def status(self) -> TeamStatus:
+        """Return the team's part of the member's status."""
+        return TeamStatus(
+            removed=self.machine.is_removed,
+            key=self.machine.key_fingerprint,
+            roster=self.machine.digest.hex()[:16],
+            devices=len(self.roster.nodes),
+        )
+
+    def problems(self) -> Iterator[Problem]:
+        """Return what is wrong with this device's place in the team."""
+        return team_warnings(self.machine)
 
     def connect(self, driver: Driver, transport: Transport) -> None:
         """Start carrying out the team's effects for a driver."""
@@ -158,3 +182,24 @@ class TeamDevice:
                 return events.TeamPersisted(error=str(exc))
         self._is_failing = False
         return events.TeamPersisted()
+
+
+def team_warnings(team: TeamMachine) -> Iterator[Problem]:
+    """Warn if this device was removed, or cannot read or save the roster."""
+    if team.is_removed:
+        yield warnings.DEVICE_REMOVED.problem(
+            "it can't send or receive messages, but its history is still available"
+        )
+    if team.unreadable_signers:
+        signer = min(team.unreadable_signers).hex()[:8]
+        yield warnings.ROSTER_UNREADABLE.problem(
+            f"the key {signer} has signed a change to the team that this version of"
+            " gossipchat cannot read, so this device may still admit people who were"
+            " removed"
+        )
+    if team.write_error:
+        yield warnings.STATE_UNSAVED.problem(
+            f"{team.write_error}; until this is fixed, this device cannot change the"
+            " team, and forgets others' changes when it restarts",
+            subject="roster",
+        )

@@ -9,9 +9,8 @@ known to be on the roster.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
-from gossipchat.base.memory import MemoryUsage
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import Moment, Notify
 from gossipchat.gossip.membership.events import SendPacket
@@ -21,25 +20,21 @@ from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.wire.frames import AdmissionFrame, InviteFrame, TeamFrame
 from gossipchat.member.peer import (
-    CHAT,
-    FILES,
     MEMBERSHIP,
     REPLICATION,
     ROUTING,
-    TEAM,
     Effect,
     Event,
+    Part,
     Peer,
+    without_wall_time,
 )
+from gossipchat.node.machines import CHAT, FILES, TEAM
 from gossipchat.team.admission import events as admission
 from gossipchat.team.admission.machine import EvidenceOffer, LinkAdmission
 from gossipchat.team.roster.events import RosterChanged
 from gossipchat.team.sync import events as team_events
 from gossipchat.team.sync.machine import TeamMachine
-
-if TYPE_CHECKING:
-    from gossipchat.chat.files.machine import FileTransfers
-    from gossipchat.chat.machine import Chat
 
 ADMISSION = "admission"
 
@@ -54,24 +49,29 @@ INTERCEPTED = frozenset(get_args(admission.Intercepted))
 class TeamPeer(Peer):
     """The complete protocol logic of a team's device. See ``Peer`` for the rest."""
 
-    team: TeamMachine
-
     def __init__(
         self,
         team: TeamMachine,
         membership: Membership,
         replication: Replication,
-        chat: Chat | None,
         routing: Routing | None = None,
-        files: FileTransfers | None = None,
+        parts: Sequence[Part] = (),
     ) -> None:
-        super().__init__(membership, replication, chat, routing, files)
-        self.team = team
-        self._admission = LinkAdmission(team)
-
-    def memory_usage(self) -> list[MemoryUsage]:
-        """Return the memory usage of every table of the state machines."""
-        return [*super().memory_usage(), *self.team.memory_usage()]
+        super().__init__(membership, replication, routing, parts)
+        self._team = team
+        self.add(
+            Part(
+                name=TEAM,
+                machine=team,
+                handle=without_wall_time(team.handle),
+                receives=get_args(team_events.TeamEvent),
+                observes=(effects.Started, effects.LinkMade, effects.LinkLost),
+                memory_usage=team.memory_usage,
+            )
+        )
+        links = LinkAdmission(team)
+        handle = without_wall_time(links.handle)
+        self.add(Part(name=ADMISSION, machine=links, handle=handle))
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
@@ -79,24 +79,10 @@ class TeamPeer(Peer):
             return self._deliver(event, moment, ADMISSION)
         return super().handle(event, moment)
 
-    def _owner_of(self, event: object) -> str:
-        if isinstance(event, team_events.TeamEvent):
-            return TEAM
-        return super()._owner_of(event)
-
-    def _run(self, machine: str, event: Any, moment: Moment) -> Sequence[object]:
-        if machine == TEAM:
-            return self.team.handle(event, moment.now)
-        if machine == ADMISSION:
-            return self._admission.handle(event, moment.now)
-        return super()._run(machine, event, moment)
-
     def _route(self, source: str, effect: Any, moment: Moment) -> list[Effect]:
         match effect:
-            case SendPacket() if self.team.is_removed:
+            case SendPacket() if self._team.is_removed:
                 return []
-            case team_events.OfferStatementsRequest():
-                return self._deliver(effect, moment, TEAM)
             case RosterChanged():
                 followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
                 return [*followed, Notify(effect)]

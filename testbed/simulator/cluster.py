@@ -82,6 +82,7 @@ from gossipchat.gossip.wire.memberlist import BUSY, Err, Message, PushPull
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.peer import Effect, Event, Peer
+from gossipchat.node.machines import chat_part, files_part, find_team
 from gossipchat.node.team_peer import TeamPeer
 from gossipchat.team.admission.events import DialSeed
 from gossipchat.team.identity.statements import PersistPeople
@@ -779,7 +780,7 @@ class SimulatedNode(Process):
     @property
     def team(self) -> TeamMachine:
         """This node's team state machine. The node must be running and in a team."""
-        team = self.running_peer.team
+        team = find_team(self.running_peer)
         assert team is not None, f"{self.hostname} is not in a team"
         return team
 
@@ -904,7 +905,7 @@ class SimulatedNode(Process):
             replicator = components.replication(
                 self.key, config, rng, {}, has_log=False, members=members, roster=roster
             )
-            return combine(machine, replicator, None, routing)
+            return combine(machine, replicator, routing)
 
         epoch = rng.getrandbits(64)
         author = components.author(self.signing_key, epoch, resume=self.disk.local_end)
@@ -921,13 +922,10 @@ class SimulatedNode(Process):
             history=self.disk.news.history_ends(),
             learned_floors=self.disk.news.learned_floors(),
         )
-        return combine(
-            machine,
-            replicator,
-            self._create_chat(author, replicator, rng, team, silent=silent),
-            routing,
-            FileTransfers(TransferRoutes(routing.state), secret=bytes(32)),
-        )
+        chat = self._create_chat(author, replicator, rng, team, silent=silent)
+        files = FileTransfers(TransferRoutes(routing.state), secret=bytes(32))
+        parts = (chat_part(chat), files_part(files))
+        return combine(machine, replicator, routing, parts)
 
     def _create_membership(
         self,
@@ -1470,6 +1468,7 @@ class MembershipOnlyPeer(Peer):
 
     def __init__(self, membership: Membership) -> None:
         self.membership = membership
+        self.machines = {}
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Pass an event to the membership state machine and return its effects."""
@@ -1526,4 +1525,4 @@ def _announce_members(nodes: Sequence[SimulatedNode]) -> None:
         if not isinstance(peer, MembershipOnlyPeer):
             others = [each for each in changes if each.member.name != node.name]
             report = peer.membership.view.report(others)
-            node.perform(peer.report_members(report, node.moment))
+            node.perform(peer.notify(report, node.moment))

@@ -10,6 +10,7 @@ from itertools import permutations
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.membership.events import MemberChanged, Status
 from gossipchat.gossip.replication.machine import ETHERNET_MTU
+from gossipchat.node.machines import find_team
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery_rule import Direction, Facts
 from testbed.simulator.invariants import Guarantee, Violation
@@ -216,7 +217,7 @@ def _deleted_entries(node: SimulatedNode) -> set[_Entry]:
 def _is_replicated(feed: FeedId, pair: _Pair) -> bool:
     """Return False if a removal may have discarded the entries of a feed."""
     holder, lacker = pair
-    if holder.running_peer.team is None:
+    if find_team(holder.running_peer) is None:
         return True
     former = [*holder.team.roster.former_devices, *lacker.team.roster.former_devices]
     was_removed = any(device == feed.author for _, device in former)

@@ -15,7 +15,7 @@ from gossipchat.gossip.kv.loading import LoadState
 from gossipchat.gossip.kv.machine import KeyValue
 from gossipchat.gossip.membership.identity import run_of
 from gossipchat.gossip.wire.frames import Row
-from gossipchat.member.peer import Event, Peer
+from gossipchat.member.peer import Event, Peer, key_value_part
 
 SAVE_LATENCY = 0.005
 """Seconds that a transaction takes. It is lost if the process ends before that."""
@@ -141,7 +141,7 @@ class SimulatedStore:
         run = run_of(members.local.tags)
         assert run is not None
         self.machine = KeyValue(config, run, saved, cluster)
-        peer.kv = self.machine
+        peer.add(key_value_part(self.machine))
 
     def _save(self, change: events.SaveRows) -> None:
         def commit() -> None:

@@ -28,6 +28,7 @@ from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.routing.events import SendIfRoom
 from gossipchat.gossip.wire.memberlist import decode
 from gossipchat.member.peer import Effect
+from gossipchat.node.machines import chat_of
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 PACKET = "packet"
@@ -112,7 +113,7 @@ class Trace:
                     self._record_change(node, change)
             case Deliver(messages):
                 for delivered in messages:
-                    sender = node.running_peer.chat.people.get(delivered.sender)
+                    sender = chat_of(node.running_peer).people.get(delivered.sender)
                     detail = f"{sender.nick}: {delivered.text}"
                     self._record(DELIVERY, node.name, delivered.conversation.id, detail)
 

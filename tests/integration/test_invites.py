@@ -24,6 +24,7 @@ from gossipchat.member.net.joins import send_invite_query
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
+from gossipchat.node.machines import TEAM, team_of
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.add_server import RESTART_TIMEOUT, add_server
 from gossipchat.node.services.team.cluster_kind import admission_mode_of
@@ -162,7 +163,9 @@ class InviteTests(NodeTestCase):
 
         added = await adding
 
-        self.assertEqual(anna.member.team.roster.servers, {hub.member.key: added})
+        self.assertEqual(
+            team_of(anna.member.peer).roster.servers, {hub.member.key: added}
+        )
         await wait_until_all_alive(anna, hub)
 
     async def test_code_of_a_node_on_loopback_is_for_this_computer_only(self) -> None:
@@ -257,7 +260,7 @@ class InviteTests(NodeTestCase):
         results = await DeferredList(joins, consumeErrors=True)
 
         self.assertEqual(sum(is_success for is_success, _ in results), 1)
-        self.assertEqual(len(anna.node.member.team.roster.people), 2)
+        self.assertEqual(len(team_of(anna.node.member.peer).roster.people), 2)
 
     @pytest.mark.full
     async def test_joining_a_team_can_be_retried_after_both_sides_crash_before_saving(
@@ -273,18 +276,18 @@ class InviteTests(NodeTestCase):
         bert = await self.start_service("bert")
         code = await new_code(anna.node)
         await join(bert.node, code)
-        admitted = set(anna.node.member.team.roster.devices)
+        admitted = set(team_of(anna.node.member.peer).roster.devices)
         await anna.stopService()
         team.install("anna", anna.node.member.settings.data)
         shutil.rmtree(bert.node.member.settings.data / "switch")
         anna = await self.restart(anna)
         bert = await self.restart(bert)
-        self.assertEqual(len(anna.node.member.team.roster.devices), 1)
+        self.assertEqual(len(team_of(anna.node.member.peer).roster.devices), 1)
         self.assertIs(admission_mode_of(bert.member), AdmissionMode.ALONE)
 
         await join(bert.node, code)
 
-        self.assertEqual(set(anna.node.member.team.roster.devices), admitted)
+        self.assertEqual(set(team_of(anna.node.member.peer).roster.devices), admitted)
 
     @pytest.mark.full
     async def test_node_joining_a_team_keeps_its_owner_and_sessions_but_no_messages(
@@ -358,9 +361,10 @@ class InviteTests(NodeTestCase):
         )
         without_links: Any = SimpleNamespace(
             key=cleo.member.key,
-            team=cleo.member.team,
             transport=cleo.member.transport,
-            peer=SimpleNamespace(routing=routing),
+            peer=SimpleNamespace(
+                routing=routing, machines={TEAM: team_of(cleo.member.peer)}
+            ),
         )
         relay = JoinRelay(without_links, cleo.team_services().invites.respond)
         cleo.member.transport.on_invite_query = relay.handle_query
@@ -519,13 +523,15 @@ class InviteTests(NodeTestCase):
         await assert_fails("not the one that printed", InviteDelivery.UNKNOWN_INVITER)
         await assert_fails("unexpected response", ServerJoined())
         await assert_fails("unexpected response", for_another_key)
-        self.assertEqual(anna.member.team.roster.servers, {})
+        self.assertEqual(team_of(anna.member.peer).roster.servers, {})
 
         full_disk = JoinDenial(reason=DenialReason.UNAVAILABLE)
         used = JoinDenial(reason=DenialReason.USED)
         await assert_fails("not confirmed.*cannot write", application, full_disk)
         await assert_fails("its server is in the team", used)
-        self.assertEqual(list(anna.member.team.roster.servers), [public_key_of(key)])
+        self.assertEqual(
+            list(team_of(anna.member.peer).roster.servers), [public_key_of(key)]
+        )
 
     async def test_server_is_not_reported_as_added_unless_it_is_admitted_and_responds(
         self,
@@ -545,7 +551,6 @@ class InviteTests(NodeTestCase):
             stand_in: Any = SimpleNamespace(
                 key=anna.member.key,
                 peer=anna.member.peer,
-                team=anna.member.team,
                 transport=anna.member.transport,
                 driver=driver,
                 reactor=clock,

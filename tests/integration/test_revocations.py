@@ -35,6 +35,7 @@ from gossipchat.member.state_files import replace_file
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.node.machines import team_of
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.push import PushSubscription
 from gossipchat.node.services.webhooks import AddWebhook, Destination, RemoveWebhook
@@ -239,7 +240,7 @@ async def team_member(name: str, test: "RevocationTests", node: ChatNode) -> Gra
     person = test.team.person(name)
 
     async def is_member(node: ChatNode) -> bool:
-        return person in node.member.team.roster.people
+        return person in team_of(node.member.peer).roster.people
 
     removal = RosterEdit(person=person, is_removal=True)
     return Grant(is_member, partial(edit_roster, removal))
@@ -260,7 +261,7 @@ async def device(name: str, test: "RevocationTests", node: ChatNode) -> Grant:
     key = test.team.device(name)
 
     async def is_linked(node: ChatNode) -> bool:
-        return key in node.member.team.roster.devices
+        return key in team_of(node.member.peer).roster.devices
 
     unlinking = RosterEdit(person=test.team.person(name), unlink=frozenset([key]))
     return Grant(is_linked, partial(edit_roster, unlinking))
@@ -270,7 +271,7 @@ async def admin(test: "RevocationTests", node: ChatNode) -> Grant:
     fred = test.team.person("fred")
 
     async def is_admin(node: ChatNode) -> bool:
-        return node.member.team.roster.people[fred].role is TeamRank.ADMIN
+        return team_of(node.member.peer).roster.people[fred].role is TeamRank.ADMIN
 
     demotion = RosterEdit(person=fred, role=TeamRank.MEMBER)
     return Grant(is_admin, partial(edit_roster, demotion))
@@ -291,7 +292,9 @@ async def primary_device(test: "RevocationTests", node: ChatNode) -> Grant:
     fred = test.team.person("fred")
 
     async def is_primary(node: ChatNode) -> bool:
-        return node.member.team.roster.people[fred].primary == test.team.device("fred")
+        return team_of(node.member.peer).roster.people[
+            fred
+        ].primary == test.team.device("fred")
 
     change = RosterEdit(person=fred, primary=test.team.device("fred-laptop"))
     return Grant(is_primary, partial(edit_roster, change))
@@ -299,7 +302,10 @@ async def primary_device(test: "RevocationTests", node: ChatNode) -> Grant:
 
 async def owner(test: "RevocationTests", node: ChatNode) -> Grant:
     async def is_owner(node: ChatNode) -> bool:
-        return node.member.team.roster.people[node.people.owner].role is TeamRank.OWNER
+        return (
+            team_of(node.member.peer).roster.people[node.people.owner].role
+            is TeamRank.OWNER
+        )
 
     handover = RosterEdit(person=test.team.person("bert"), role=TeamRank.OWNER)
     recovery_key = format_recovery_key(test.team.recovery_key)
@@ -495,8 +501,10 @@ class RevocationTests(NodeTestCase):
         ours = self.anna.member.peer.replication
         theirs = bert.node.member.peer.replication
         await wait_until(lambda: theirs.entries == ours.entries)
-        roster = self.anna.member.team.roster
-        await wait_until(lambda: bert.node.member.team.roster.label == roster.label)
+        roster = team_of(self.anna.member.peer).roster
+        await wait_until(
+            lambda: team_of(bert.node.member.peer).roster.label == roster.label
+        )
         await bert.stopService()
         await self.service.stopService()
         with closing(sqlite3.connect(data / DATABASE)) as database, database:

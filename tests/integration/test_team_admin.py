@@ -5,6 +5,7 @@ from threading import Event
 import pytest
 from twisted.internet.defer import ensureDeferred
 
+from gossipchat.node.machines import team_of
 from gossipchat.team.roster.edits import RosterEdit
 from gossipchat.team.sync.events import AddStatementsRequest
 from testbed.team_builder import TeamBuilder
@@ -18,7 +19,7 @@ class TeamAdminTests(NodeTestCase):
         TeamBuilder.of("anna", "bert").install("anna", data_dir)
         node = (await self.start_service("anna", data_dir=data_dir)).node
         assert node.team_admin is not None
-        (bert,) = set(node.member.team.roster.people) - {node.people.owner}
+        (bert,) = set(team_of(node.member.peer).roster.people) - {node.people.owner}
         order: list[str] = []
         node.team_admin.watch(lambda _: order.append("removal"))
         is_disk_ready = Event()
@@ -90,5 +91,5 @@ class TeamAdminTests(NodeTestCase):
             removal, keep=[team.statements[-2].id.hex()], out_of_date=True
         )
 
-        self.assertIn(team.device("phone"), node.member.team.roster.devices)
+        self.assertIn(team.device("phone"), team_of(node.member.peer).roster.devices)
         self.assertEqual(await wait_for_history(node, 1), ["honest"])

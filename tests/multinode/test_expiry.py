@@ -17,6 +17,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.clock import ceiling_at
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
+from gossipchat.node.machines import chat_of
 from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
@@ -264,7 +265,7 @@ def test_reply_that_arrives_in_a_gap_and_is_held_does_not_block_the_notice() -> 
     team.run(BACKFILL_WAIT + 3 * WAIT)
 
     assert letters(items(api.receive())) == "!!d"
-    assert not team["bert"].peer.chat.news.has_unreported_expiry
+    assert not chat_of(team["bert"].peer).news.has_unreported_expiry
 
 
 def test_readers_are_not_told_if_another_neighbor_still_has_the_entries(

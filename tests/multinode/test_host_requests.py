@@ -130,7 +130,7 @@ def test_live_host_that_does_not_answer_is_not_called_offline(scene: Scene) -> N
     with_membership: Any = SimpleNamespace(
         key=bert.key,
         transport=bert.member.transport,
-        peer=SimpleNamespace(chat=bert.peer.chat, name_of=lambda key: "cleo"),
+        peer=SimpleNamespace(machines=bert.peer.machines, name_of=lambda key: "cleo"),
         member_named=bert.member.member_named,
         reactor=bert.member.reactor,
     )

@@ -27,6 +27,7 @@ from gossipchat.gossip.wire.datagrams import (
     ReceiptQueryDatagram,
     SendDatagram,
 )
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.host import CreateLink, require_phone_only
 from gossipchat.node.services.team.hosting import Hosting
@@ -151,7 +152,7 @@ def test_direct_message_to_someone_without_a_computer_reaches_only_their_host(
         # These nodes exchange no datagrams by themselves.
         id = EntryId.parse(sent["id"])
         query = ReceiptQueryDatagram(id.feed, seq=id.seq, end=id.seq)
-        receipts = node.member.peer.chat.receipts
+        receipts = chat_of(node.member.peer).receipts
         (answer,) = receipts.handle_datagram(DatagramMessage(anna.key, query))
         assert isinstance(answer, SendDatagram)
         anna.driver.feed(DatagramMessage(node.key, answer.datagram))
@@ -177,7 +178,7 @@ def test_direct_message_is_not_delivered_to_a_device_that_was_linked_afterward(
         asker.request(1, "receipt", target=sent["id"])
         id = EntryId.parse(sent["id"])
         query = ReceiptQueryDatagram(id.feed, seq=id.seq, end=id.seq)
-        receipts = team[name].member.peer.chat.receipts
+        receipts = chat_of(team[name].member.peer).receipts
         (answer,) = receipts.handle_datagram(DatagramMessage(anna.key, query))
         assert isinstance(answer, SendDatagram)
         anna.driver.feed(DatagramMessage(team[name].key, answer.datagram))

@@ -46,6 +46,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
 from gossipchat.gossip.log.feed import Author, derive_deletion_key
+from gossipchat.node.machines import chat_of
 from gossipchat.storage.handovers import MAX_STEP_BYTES, read_shared_items
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
@@ -91,7 +92,7 @@ def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
     Return the candidate keys that a device could derive to delete a message. Nodes
     erase a message only when they are given the key that matches its header.
     """
-    handovers = device.peer.chat.handovers
+    handovers = chat_of(device.peer).handovers
     secrets = handovers.deletion_secrets(device.people.owner, sender.key)
     order_key = sender.entry(id).order_key
     return [derive_deletion_key(secret, id, order_key) for secret in secrets]

@@ -26,6 +26,7 @@ from gossipchat.chat.model.bodies import Notice, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.client.moments import count_messages_above
 from gossipchat.gossip.membership.events import Status
+from gossipchat.node.machines import TEAM
 from gossipchat.node.services.messaging.outage_history import (
     ContactChange,
     contact_changes,
@@ -733,7 +734,7 @@ def test_export_that_starts_in_an_ongoing_outage_shows_it_until_the_device_is_re
     hub = replace(anna.make_member("hub", Status.DEAD), key=devices.team.device("hub"))
     # A fake peer has no team state machine, from which a member learns the servers.
     peer: Any = anna.peer
-    peer.team = SimpleNamespace(roster=anna.roster)
+    peer.machines[TEAM] = SimpleNamespace(roster=anna.roster)
     anna.update_member(replace(hub, status=Status.ALIVE))
     anna.update_member(replace(hub, crash_confirmed=True))
     advance_wall_clock(3600)

@@ -32,6 +32,7 @@ from gossipchat.gossip.replication.events import (
 )
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import Batches, Digest, FeedRanges, Have, Want
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.team.team_admin import has_whole_logs
 from gossipchat.storage.engine import database
 from gossipchat.storage.messages.discarding import (
@@ -751,7 +752,7 @@ def test_forged_private_room_entry_is_discarded_but_the_real_one_with_its_id_is_
     heal(team)
 
     def discards(records: tuple[RoomRecord, ...]) -> list[bool]:
-        discarded = team["bert"].peer.chat.discarded
+        discarded = chat_of(team["bert"].peer).discarded
         return [discarded.has_record(record) for record in records]
 
     assert discards(records_in(real) + records_in(forged)) == [False, True]
@@ -776,7 +777,7 @@ def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_sta
 
     carl = team.builder.device("carl")
     assert len(team["bert"].peer.replication.feeds_by(carl)) > 1
-    discarded = team["bert"].peer.chat.discarded
+    discarded = chat_of(team["bert"].peer).discarded
     assert discarded.follows_from_roster(carl)
     assert not any(discarded.has_record(*records_in(batch)) for batch in batches)
 

@@ -7,6 +7,7 @@ import pytest
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.team.removal_text import describe_stranded
 from gossipchat.node.services.webhooks import Destination, find_private_room
 from testbed.team_builder import TeamBuilder
@@ -166,7 +167,7 @@ def test_outsider_cannot_continue_a_stranded_room() -> None:
 def claim_to_continue(team: InlineTeam, name: str) -> str:
     """Create a room that claims to continue ``OLD``, and invite Carl to it."""
     node = team[name]
-    old = team["carl"].peer.chat.private_rooms.by_name[RoomName(OLD)]
+    old = chat_of(team["carl"].peer).private_rooms.by_name[RoomName(OLD)]
     node.driver.request(
         CreateRoomRequest(object(), node.owner.id, name="fake", continues=old.id)
     )
@@ -199,7 +200,7 @@ def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() ->
     fay = team["fay"]
 
     def warnings(node: TeamNode) -> list[str]:
-        rooms = node.peer.chat.private_rooms
+        rooms = chat_of(node.peer).private_rooms
         founded = list(map(rooms.summary_of, rooms.founded_by([fay.key])))
         return list(describe_stranded("fay", founded, node.owner.id))
 
@@ -217,7 +218,7 @@ def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() ->
 def test_repeated_request_and_webhook_both_find_the_continued_room() -> None:
     team = team_with_room()
     bert = team["bert"]
-    old = bert.peer.chat.private_rooms.by_name[RoomName(OLD)]
+    old = chat_of(bert.peer).private_rooms.by_name[RoomName(OLD)]
     remove_founder(team)
     new = continue_room(team, "bert")
     sent_before = len(bert.stored_messages)

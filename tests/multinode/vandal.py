@@ -21,6 +21,7 @@ from gossipchat.chat.model.entries import (
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.gossip.log.feed import Author
+from gossipchat.node.machines import chat_of
 from gossipchat.team.identity.statements import MAX_STATEMENT_NUMBER, NameStatement
 from gossipchat.team.person import OWNER, AccountId, PersonId, PersonKind
 from testbed.attachments import send_file
@@ -103,7 +104,7 @@ class Vandal:
 
     def hand_over(self) -> None:
         """Treat Bert's devices as Carl's own."""
-        chat = self._node.peer.chat
+        chat = chat_of(self._node.peer)
         readers = chat.people.devices.encryption_keys_of(
             self._team.builder.person("bert")
         )

@@ -11,6 +11,7 @@ import pytest
 
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.node.machines import chat_of
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK, Harness
 from testbed.simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
@@ -129,7 +130,9 @@ def test_direct_message_has_the_same_ciphertext_when_a_seed_is_replayed() -> Non
             cluster.say(name, "hello")
         cluster.run(5)
         sender, recipient = cluster.running_nodes
-        people = (node.running_peer.chat.people.owner for node in (sender, recipient))
+        people = (
+            chat_of(node.running_peer).people.owner for node in (sender, recipient)
+        )
         sender.send(DirectConversation.between(*people), Say(text="psst"), request_id=1)
         cluster.run(1)
         assert "psst" in [message.text for message in recipient.disk.messages]

@@ -6,6 +6,7 @@ from gossipchat.member.saved_state import MemberStorage
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.next_steps import client_command, next_steps
 from gossipchat.node.daemon.service import MemberService
+from gossipchat.node.machines import find_team, team_of
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.team.enrollment import OwnerServices
 from gossipchat.node.services.team.new_server import NewServer
@@ -48,12 +49,12 @@ class ChatService(MemberService):
         self.node = node
         self._team_services = team
         member = self.member
-        if member.peer.team is not None:
+        if find_team(member.peer) is not None:
             seeds = member.joining.seeds
             member.resources.add_job(
                 seeds.keep_trying_any, node.servers.addresses_to_try
             )
-            if member.key in member.team.roster.servers:
+            if member.key in team_of(member.peer).roster.servers:
                 member.resources.add_job(
                     node.servers.keep_announcing,
                     self._public_url,

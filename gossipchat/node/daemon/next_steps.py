@@ -11,6 +11,7 @@ from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_l
 from gossipchat.member.net.addresses import choose_advertise_address
 from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.auto_listen import may_be_remote
+from gossipchat.node.machines import find_team
 
 
 def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
@@ -23,7 +24,7 @@ def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
         lines.append(f"To chat{where}, run: {chat}")
     watch = client_command(settings, "members --follow", is_daemon=is_daemon)
     lines.append(f"To watch the members, run: {watch}")
-    if member.peer.team is not None:
+    if find_team(member.peer) is not None:
         invite = client_command(settings, "invite", is_daemon=is_daemon)
         lines.append(f"To add someone, an admin runs: {invite}")
     elif not is_loopback(member.bound.host):

@@ -13,6 +13,7 @@ from gossipchat.chat.model.presence_types import (
     SessionState,
 )
 from gossipchat.chat.presence.names import CHECK_INTERVAL
+from gossipchat.node.machines import chat_of
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import AccountId, PersonId
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
@@ -26,7 +27,7 @@ def start_two_nodes() -> tuple[SimulatedCluster, SimulatedNode, SimulatedNode]:
 
 
 def people(node: SimulatedNode) -> People:
-    return node.running_peer.chat.people
+    return chat_of(node.running_peer).people
 
 
 def bot(node: SimulatedNode, handle: str) -> PersonId:
@@ -52,7 +53,7 @@ def rename(node: SimulatedNode, handle: str) -> None:
 
 
 def online_count(node: SimulatedNode) -> int:
-    return len(node.running_peer.chat.presence.all())
+    return len(chat_of(node.running_peer).presence.all())
 
 
 @pytest.mark.full
@@ -108,9 +109,9 @@ def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
     cluster.run(45)
 
     peers = [node.running_peer for node in cluster.running_nodes]
-    (online,) = {tuple(peer.chat.presence.all()) for peer in peers}
+    (online,) = {tuple(chat_of(peer).presence.all()) for peer in peers}
     assert Counter(str(presence.node) for presence in online) == Counter(users_per_node)
-    assert len({tuple(peer.chat.people.all()) for peer in peers}) == 1
+    assert len({tuple(chat_of(peer).people.all()) for peer in peers}) == 1
     assert len({peer.replication.state.inventory.digest() for peer in peers}) == 1
     for node in cluster.running_nodes:
         assert len(peers[0].replication.registers_of(node.key)) <= 4

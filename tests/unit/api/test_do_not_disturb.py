@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import UsageError
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.people.choices import Choices, Subjects
 from gossipchat.node.services.people.do_not_disturb import CHECK_INTERVAL, DoNotDisturb
 from gossipchat.team.person import PersonId
@@ -24,7 +25,7 @@ def settings_at(tmp_path: Path, time: str) -> tuple[DoNotDisturb, Clock]:
     clock.advance(datetime.fromisoformat(time).timestamp())
     person = PersonId("a" * 32)
     node = FakeNode()
-    subjects = Subjects(person, node.peer.chat.private_rooms)
+    subjects = Subjects(person, chat_of(node.peer).private_rooms)
     choices = Choices(
         inline_files(tmp_path, clock), person, [], subjects, order_key=lambda: 0
     )

@@ -81,7 +81,7 @@ class Harness(Clock):
 
     def perform(self, *effects: object) -> None:
         """Make the peer return these effects to the driver."""
-        self.driver.feed(list(effects))  # type: ignore[arg-type]
+        self.driver.feed(list(effects))
 
     def request(self, request_id: int, on_reply: Any = None) -> list[Any]:
         return outcome(self.driver.request(ReachabilityRequest(request_id), on_reply))

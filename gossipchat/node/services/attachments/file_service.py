@@ -41,6 +41,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.member.async_utils import CoalescedCall, Signal, Watchers, deferred
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.attachments.uploads import Upload
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.storage.files.file_records import (
@@ -146,7 +147,7 @@ class FileService:
         self.changes: Watchers[tuple[ChatMessage, FileStatusInfo]] = Watchers()
         self.decoders = DeferredSemaphore(1)
         self._member = member
-        self._people = member.peer.chat.people
+        self._people = chat_of(member.peer).people
         self._driver = member.driver
         self._read = storage.read
         self._database = storage.database
@@ -678,7 +679,7 @@ class FileService:
         self._report(file)
 
     def _counts(self, record: RecordedFile | NoRecord) -> bool:
-        is_discarded = self._member.peer.chat.is_discarded
+        is_discarded = chat_of(self._member.peer).is_discarded
         return isinstance(record, RecordedFile) and not is_discarded(record.entry)
 
     async def _find_record(self, file: FileRef) -> RecordedFile | NoRecord:

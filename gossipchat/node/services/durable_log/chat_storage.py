@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
@@ -51,8 +51,10 @@ from gossipchat.member.net.transport import Transport
 from gossipchat.member.running import RunningMember
 from gossipchat.member.saved_state import LogMachines, Remembered, StorageReport
 from gossipchat.member.state_files import StateFiles
+from gossipchat.member.team import Team
 from gossipchat.node.datadir.default_handle import default_handle
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
+from gossipchat.node.machines import chat_of, chat_part, files_part
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StorageMaintenance
 from gossipchat.node.services.durable_log.transfers import TransferManager
@@ -61,7 +63,9 @@ from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.storage import Storage
 from gossipchat.team.identity.handles import validate_handle
 from gossipchat.team.identity.people import People
-from gossipchat.team.sync.machine import TeamMachine
+
+if TYPE_CHECKING:
+    from gossipchat.node.team_device import TeamDevice
 
 log = Logger()
 
@@ -111,6 +115,7 @@ class ChatStorage:
         self.on_trimmed: Callable[[], None] = lambda: None
         self._settings = settings
         self._has_person = has_person
+        self._team: TeamDevice | None = None
         self._on_crash: Callable[[], None] = lambda: None
 
     # --- The MemberStorage protocol ---------------------------------------------------
@@ -147,13 +152,15 @@ class ChatStorage:
         members: MemberList,
         rng: Random,
         routing: Routing,
-        team: TeamMachine | None,
+        team: Team | None,
     ) -> LogMachines:
         """Create the state machines for replication, chat and file transfers."""
         settings = self._settings
         stored = self.stored
         transport = self._transport
-        roster = team.roster if team else None
+        # A member gets its team from this layer, but knows only a part of its type.
+        self._team = cast("TeamDevice | None", team)
+        roster = self._team.roster if self._team else None
         author = Author(
             transport.identity, secrets.randbits(64), resume=stored.local_end
         )
@@ -182,14 +189,14 @@ class ChatStorage:
             members=members,
             encryption_key=read_encryption_key(settings.data_dir),
             roster=roster,
-            person=team.person if team else None,
+            person=self._team.machine.person if self._team else None,
             hosted=read_hosted_keys(settings.data, roster),
             has_person=has_person,
         )
         if has_person:
             _name_owner(chat.people, settings, name)
         files = FileTransfers(TransferRoutes(routing.state), secrets.token_bytes(32))
-        return LogMachines(replication=replication, chat=chat, files=files)
+        return LogMachines(replication, parts=(chat_part(chat), files_part(files)))
 
     def remember(self, changes: Sequence[Any]) -> None:
         """Save changes to the members and counters in the background."""
@@ -230,7 +237,7 @@ class ChatStorage:
         Returns:
             False if no other member has confirmed some of its messages.
         """
-        receipts = self._peer.chat.receipts
+        receipts = chat_of(self._peer).receipts
 
         def is_finished() -> bool:
             self._member.driver.feed(AskForReceipts())
@@ -246,7 +253,7 @@ class ChatStorage:
 
     async def _has_unconfirmed_messages(self) -> bool:
         """Return whether more than the node's automatic entries need a receipt."""
-        copies = self._peer.chat.receipts.copies
+        copies = chat_of(self._peer).receipts.copies
         confirmed = [
             end.feed.entry(copies.confirmed_up_to(end.feed))
             for end in copies.unconfirmed()
@@ -299,7 +306,7 @@ class ChatStorage:
     def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""
         replication = self._peer.replication
-        rooms = self._peer.chat.private_rooms.memory
+        rooms = chat_of(self._peer).private_rooms.memory
         removed = self._refused_authors(is_admitted=False)
         return [
             *retention_warnings(
@@ -343,8 +350,8 @@ class ChatStorage:
 
     def _write_other_files(self) -> None:
         """Save the files that a commit depends on. This runs on the writer thread."""
-        if self._member.team_device is not None:
-            self._member.team_device.file.flush()
+        if self._team is not None:
+            self._team.file.flush()
         self._member.files.write_before_commit()
 
     def _floor_raised(self, floor: FloorRaised) -> None:
@@ -415,12 +422,13 @@ class ChatStorage:
         return [
             refusal
             for refusal in self._peer.replication.refusals()
-            if self._peer.chat.people.devices.is_admitted(refusal.author) == is_admitted
+            if chat_of(self._peer).people.devices.is_admitted(refusal.author)
+            == is_admitted
         ]
 
     def _name_author(self, author: AuthorKey) -> str:
         """Return the nick of a device's owner, or else the best name for the device."""
-        people = self._peer.chat.people
+        people = chat_of(self._peer).people
         person = people.devices.person_on(author)
         if person in people:
             return people.get(person).nick

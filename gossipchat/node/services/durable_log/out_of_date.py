@@ -22,6 +22,7 @@ from gossipchat.base.wording import format_duration, join_with_and, pluralize
 from gossipchat.gossip.replication.events import CompareLogs
 from gossipchat.member.async_utils import poll_until
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of, team_of
 
 if TYPE_CHECKING:  # A node without chat uses this module, and loads no chat code.
     from gossipchat.node.services.people.directory import PeopleService
@@ -103,7 +104,7 @@ async def catch_up_before_linking(member: RunningMember) -> None:
     Raises:
         ConfirmationNeededError: The team has other nodes, and this one is out of date.
     """
-    others = set(member.team.roster.nodes) - {member.key}
+    others = set(team_of(member.peer).roster.nodes) - {member.key}
     if warning := await catch_up(member, witnesses=others, loss=LINKING_LOSS):
         raise ConfirmationNeededError(warning)
 
@@ -126,8 +127,8 @@ def describe_unreachable(
 
     def describe(device: AuthorKey) -> str:
         name = escape_invisible(people.device_label(device))
-        nick = people.table.get(member.team.roster.devices[device]).nick
-        if nick != name and device not in member.team.roster.servers:
+        nick = people.table.get(team_of(member.peer).roster.devices[device]).nick
+        if nick != name and device not in team_of(member.peer).roster.servers:
             name = f"{nick} on {name}"
         if device not in lost_at:
             return f"{name} (not seen recently)"
@@ -135,7 +136,7 @@ def describe_unreachable(
 
     # The devices that were online most recently are the most likely to have more.
     unreachable = sorted(
-        set(member.team.roster.nodes) - departing - live - {member.key},
+        set(team_of(member.peer).roster.nodes) - departing - live - {member.key},
         key=lambda device: (-lost_at.get(device, float("-inf")), device),
     )
     if not unreachable or not _writers(member, departing):
@@ -148,5 +149,5 @@ def describe_unreachable(
 
 def _writers(member: RunningMember, devices: Set[AuthorKey]) -> set[AuthorKey]:
     """Return the other nodes that run the devices."""
-    nodes = {member.peer.chat.people.devices.node_of(device) for device in devices}
+    nodes = {chat_of(member.peer).people.devices.node_of(device) for device in devices}
     return nodes - {member.key}

@@ -35,6 +35,7 @@ from gossipchat.gossip.effects import BackfillRequest, Gap
 from gossipchat.member.async_utils import Signal, deferred
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.storage.messages.pages import gaps_in, read_history
 from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.messages.rows import Level
@@ -84,7 +85,7 @@ class MessageService:
     @property
     def order_key(self) -> int:
         """The order key that this node has reached."""
-        return self._member.peer.chat.handovers.order_key
+        return chat_of(self._member.peer).handovers.order_key
 
     @property
     def last_backfill_at(self) -> float:
@@ -149,7 +150,7 @@ class MessageService:
         """Find out which members have stored a message. This takes up to 2 seconds."""
         conversation = message.conversation
         room = conversation if isinstance(conversation, PrivateRoom) else None
-        devices = self._member.peer.chat.people.devices
+        devices = chat_of(self._member.peer).people.devices
         request = ReceiptRequest(
             request_id=object(),
             id=message.id,
@@ -163,7 +164,7 @@ class MessageService:
         conversation = message.conversation
         if not isinstance(conversation, DirectConversation):
             return frozenset()
-        devices = self._member.peer.chat.people.devices
+        devices = chat_of(self._member.peer).people.devices
         return frozenset(devices.of(conversation.other(message.sender)))
 
     @deferred

@@ -36,6 +36,7 @@ from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.private_rooms.room_actions import changes_members
 from gossipchat.member.async_utils import Signal, deferred
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,
     describe_discarding,
@@ -65,7 +66,7 @@ class RoomService:
     """
 
     def __init__(self, member: RunningMember, messages: MessageService) -> None:
-        chat = member.peer.chat
+        chat = chat_of(member.peer)
         self.access = chat.room_access
         self.moderation = chat.moderation
         self.rules = chat.rules
@@ -105,7 +106,7 @@ class RoomService:
 
     def is_member(self, room: PublicRoom, id: PersonId) -> bool:
         """Return whether someone is among the ``members`` of a public room."""
-        people = self._member.peer.chat.people
+        people = chat_of(self._member.peer).people
         person = people.get(id)
         is_known = people.nicks.find(person.nick) is not None
         if not is_known or person.is_removed or people.devices.is_server(id):
@@ -117,14 +118,14 @@ class RoomService:
         return [id for id in self._everyone() if self.rules.is_member(room, id)]
 
     def _everyone(self) -> list[PersonId]:
-        people = self._member.peer.chat.people
+        people = chat_of(self._member.peer).people
         return [
             each.id for each in people.all() if not people.devices.is_server(each.id)
         ]
 
     async def member_counts(self) -> dict[Room, int]:
         """Return the number of members of each room that has any."""
-        chat = self._member.peer.chat
+        chat = chat_of(self._member.peer)
         everyone = self._everyone()
         public = await self._messages.read(
             lambda reader: count_room_members(reader, everyone)
@@ -203,7 +204,7 @@ class RoomService:
         invitees = sorted(people - {person})
         for invitee in invitees:
             # An error must not leave behind a room with only some of the people.
-            self._member.peer.chat.room_actions.check_invitable(person, invitee)
+            chat_of(self._member.peer).room_actions.check_invitable(person, invitee)
         for view in self.access.namesakes(name, person):
             members = [member.person for member in view.members]
             is_founder = members[:1] == [person] and not view.is_stranded
@@ -278,7 +279,7 @@ class RoomService:
         self, person: PersonId, old: PrivateRoomView
     ) -> PrivateRoom:
         """Create the room that continues another, or finish an interrupted attempt."""
-        people = self._member.peer.chat.people
+        people = chat_of(self._member.peer).people
         new_room = old.continued_in
         invited = [person] if new_room is None else self._ever_invited(new_room)
         members = [
@@ -365,7 +366,7 @@ class RoomService:
             request_id=object(), sender=person, name=name, continues=continues
         )
         first_entry = await self._member.driver.request(request)
-        return self._member.peer.chat.private_rooms.room_created_by(first_entry)
+        return chat_of(self._member.peer).private_rooms.room_created_by(first_entry)
 
     @deferred
     async def _change_members(self, room: PrivateRoom, request: SendRequest) -> EntryId:
@@ -409,7 +410,7 @@ class RoomService:
 
     async def _catch_up(self, room: PrivateRoom, id: PersonId) -> str:
         """Fetch what a departing member wrote, and return a warning if that fails."""
-        nick = self._member.peer.chat.people.get(id).nick
+        nick = chat_of(self._member.peer).people.get(id).nick
         return await catch_up(
             self._member,
             departing=self.access.devices_in(room, id),
@@ -418,7 +419,7 @@ class RoomService:
 
     async def _catch_up_with_admin(self, room: PrivateRoom, id: PersonId) -> str:
         """Do the same as ``_catch_up``, for an admin who is about to be dismissed."""
-        nick = self._member.peer.chat.people.get(id).nick
+        nick = chat_of(self._member.peer).people.get(id).nick
         return await catch_up(
             self._member,
             superseded=self.access.devices_in(room, id),

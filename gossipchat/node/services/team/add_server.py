@@ -14,6 +14,7 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery
 from gossipchat.member.net.joins import send_invite_query
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import find_team, team_of
 from gossipchat.team.joining.inviter import Inviter
 from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
 from gossipchat.team.joining.join_messages import (
@@ -76,8 +77,8 @@ async def add_server(member: RunningMember, text: str) -> PersonId:
     _require_admin(member)
     addition = _Addition(member, code)
     offer = JoinOffer(
-        recovery_public_key=next(iter(member.team.roster.team.root_keys)),
-        team_name=member.team.roster.name,
+        recovery_public_key=next(iter(team_of(member.peer).roster.team.root_keys)),
+        team_name=team_of(member.peer).roster.name,
         person=None,
         inviter_handle="",
     )
@@ -104,7 +105,7 @@ class _Addition:
         self._address = code.addresses[0]
 
     async def request_application(self, offer: JoinOffer) -> JoinApplication:
-        roster = self._member.team.roster
+        roster = team_of(self._member.peer).roster
         if any(self._is_server(key) for _, key in roster.former_devices):
             raise RefusedError(
                 "this server has been removed from the team; to add it again, run"
@@ -129,7 +130,7 @@ class _Addition:
 
     async def admit(self, application: JoinApplication) -> PersonId:
         member = self._member
-        team = member.team
+        team = team_of(member.peer)
         if application.device not in team.roster.servers:
             inviter = Inviter(
                 roster=team.roster, key=member.transport.identity, person=team.person
@@ -144,7 +145,7 @@ class _Addition:
 
     async def approve(self, offer: JoinOffer, application: JoinApplication) -> None:
         """Send the approval, and raise ``PeerError`` if the server does not respond."""
-        statements = self._member.team.evidence_for(application.device)
+        statements = team_of(self._member.peer).evidence_for(application.device)
         approval = JoinApproval(statements=statements, handle="", addresses=())
         response = await self._request(ServerApproval(offer=offer, approval=approval))
         if not isinstance(response, ServerJoined):
@@ -184,12 +185,12 @@ class _Addition:
 
 
 def _require_admin(member: RunningMember) -> None:
-    if member.peer.team is None:
+    if find_team(member.peer) is None:
         raise RefusedError(
             "this node is not in a team; create one (`gossipchat invite`), and then"
             " add the server"
         )
-    person = member.team.roster.people.get(member.team.person)
+    person = team_of(member.peer).roster.people.get(team_of(member.peer).person)
     if person is None or person.role < TeamRank.ADMIN:
         raise RefusedError("only the team's owner and admins can add a server")
     if person.primary != member.key:

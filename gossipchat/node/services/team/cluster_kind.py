@@ -3,12 +3,13 @@
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import find_team
 from gossipchat.team.admission_mode import AdmissionMode
 
 
 def admission_mode_of(member: RunningMember) -> AdmissionMode:
     """Return whether a member is in a team, in a shared-key cluster or in neither."""
-    if member.peer.team is not None:
+    if find_team(member.peer) is not None:
         return AdmissionMode.TEAM
     settings = member.settings
     if member.keyring is not None or settings.open or settings.seeds:
@@ -20,7 +21,7 @@ def admission_mode_of(member: RunningMember) -> AdmissionMode:
 
 def refuse_on_new_server(member: RunningMember) -> None:
     """Raise ``RefusedError`` if a member is a server that is not in a team yet."""
-    if member.settings.server and member.peer.team is None:
+    if member.settings.server and find_team(member.peer) is None:
         saved_options = member.settings.data / SAVED_OPTIONS_FILE
         raise RefusedError(
             "this node is a server; create the team on your own computer, and run"

@@ -64,6 +64,7 @@ from gossipchat.node.datadir.default_handle import (
 )
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.datadir.team_files import encode_team
+from gossipchat.node.machines import find_team, team_of
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (
     admission_mode_of,
@@ -406,10 +407,10 @@ class Enrollment:
 
     @property
     def _team_name(self) -> str:
-        return f'"{escape_invisible(self._node.team.roster.name)}"'
+        return f'"{escape_invisible(team_of(self._node.peer).roster.name)}"'
 
     def _is_removed(self) -> bool:
-        return self._node.key not in self._node.team.roster.devices
+        return self._node.key not in team_of(self._node.peer).roster.devices
 
     def _is_dispensable(self) -> bool:
         """
@@ -417,7 +418,7 @@ class Enrollment:
 
         That is so if it has already been removed, or is the team's only device.
         """
-        return self._is_removed() or len(self._node.team.roster.devices) == 1
+        return self._is_removed() or len(team_of(self._node.peer).roster.devices) == 1
 
     def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
         refuse_on_new_server(self._node)
@@ -431,7 +432,7 @@ class Enrollment:
             raise RefusedError(
                 "this code was created on this device; enter it on the invited device"
             )
-        teammates = map(fingerprint_of, self._node.team.roster.devices)
+        teammates = map(fingerprint_of, team_of(self._node.peer).roster.devices)
         if code.inviter in teammates and not self._is_removed():
             raise RefusedError(f"this device is already in the team {self._team_name}")
         if not self._is_dispensable():
@@ -449,7 +450,7 @@ class Enrollment:
             )
 
     def _require_not_needed_as_owner(self) -> None:
-        team = self._node.team
+        team = team_of(self._node.peer)
         if self._is_removed() or len(team.roster.people) == 1:
             return
         person = team.roster.people[team.person]
@@ -461,7 +462,7 @@ class Enrollment:
             )
 
     def _require_not_needed_as_host(self) -> None:
-        for person in self._node.team.roster.people.values():
+        for person in team_of(self._node.peer).roster.people.values():
             if {proof.host for proof in person.devices} == {self._node.key}:
                 nick = suggest_handle(person.handle)
                 raise RefusedError(
@@ -484,7 +485,7 @@ class Enrollment:
         node = self._node
         settings = node.settings
         owner = self._owner_name()
-        if self._chat is None or settings.nick or node.peer.team is not None:
+        if self._chat is None or settings.nick or find_team(node.peer) is not None:
             return owner.handle
         # The host may have been renamed since the handle was generated.
         is_generated = owner.handle.endswith(key_suffix(node.key))

@@ -23,6 +23,7 @@ from gossipchat.gossip.wire.frames import Key
 from gossipchat.member.async_utils import deferred, poll_until
 from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.people.accounts import Accounts
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import remote_creator
@@ -145,7 +146,7 @@ class Host:
     def __init__(self, node: HostingNode) -> None:
         self._node = node
         self._member = node.member
-        self._chat = node.member.peer.chat
+        self._chat = chat_of(node.member.peer)
         self._people = self._chat.people
         saved = read_hosted_keys(node.member.settings.data, self._roster)
         self._keys = {keys.device: keys for keys in saved}

@@ -31,6 +31,7 @@ from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.frames import Key
 from gossipchat.member.async_utils import Signal, deferred
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.team.encryption_keys import seal
 from gossipchat.team.person import PersonId
 
@@ -111,7 +112,7 @@ class HostRequests:
 
     def __init__(self, member: RunningMember) -> None:
         self._member = member
-        self._people = member.peer.chat.people
+        self._people = chat_of(member.peer).people
         self._handlers: dict[object, tuple[type, Callable[..., Awaitable[Any]]]] = {}
         self._challenge = os.urandom(16)
         self._answers: dict[bytes, Signal[_Answer]] = {}
@@ -169,7 +170,7 @@ class HostRequests:
             DecodeError: The request is not from a team member, or not for this node.
         """
         local_key = self._member.key
-        cipher = self._member.peer.chat.private_rooms.cipher
+        cipher = chat_of(self._member.peer).private_rooms.cipher
         plaintext = cipher.unseal(_DOMAIN + local_key, payload.removeprefix(PREFIX))
         signed = try_decode(plaintext or b"", _Signed)
         if signed is None or not self._is_authentic(signed):

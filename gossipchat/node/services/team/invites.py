@@ -37,6 +37,7 @@ from gossipchat.member.net.addresses import canonical_ip, external_addresses
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.net.discovery import invite_keyring
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import is_server, team_of
 from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (
@@ -359,7 +360,7 @@ class InviteManager:
             team = inviter.roster.team
             statement = await in_thread(RosterStatement.parse, team, invite.statement)
 
-        if device not in self._member.team.roster.devices:
+        if device not in team_of(self._member.peer).roster.devices:
             # Here the file comes before the feed, because it lets the same device
             # finish joining after a crash.
             await self._revocations.save(self)
@@ -388,7 +389,7 @@ class InviteManager:
         return self._approve(device)
 
     def _approve(self, device: AuthorKey) -> InviterMessage:
-        team = self._member.team
+        team = team_of(self._member.peer)
         person = team.roster.devices.get(device)
         if person is None:
             # The device has been removed since it used the invite.
@@ -405,11 +406,11 @@ class InviteManager:
     def _handle_of(self, person: PersonId) -> str:
         handles = {known.id: known.handle for known in self._known_people()}
         # The inviter of a repeated join may have been removed since.
-        listed = self._member.team.roster.people.get(person)
+        listed = team_of(self._member.peer).roster.people.get(person)
         return handles.get(person, listed.handle if listed else "")
 
     def _inviter(self, hosted: PersonId | None) -> Inviter:
-        team = self._member.team
+        team = team_of(self._member.peer)
         keys = self._hosted_keys(hosted) if self._hosted_keys and hosted else None
         # Without the keys, the inviter is not that person's device, and so refuses.
         key = self._member.transport.identity if keys is None else keys.signing_key
@@ -446,7 +447,9 @@ class InviteManager:
     def _ipv6_servers(self) -> list[Address]:
         """Return where a host that has only IPv6 can reach the servers."""
         addresses = []
-        for other in filter(self._member.is_server, self._member.members()):
+        for other in self._member.members():
+            if not is_server(self._member.peer, other):
+                continue
             if other.status is Status.ALIVE and IPV6_TAG in other.tags:
                 with suppress(UsageError):
                     host, port = split_host_port(other.tags[IPV6_TAG])

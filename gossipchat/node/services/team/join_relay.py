@@ -25,6 +25,7 @@ from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteRep
 from gossipchat.member.async_utils import deferred
 from gossipchat.member.net.joins import send_invite_query
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import team_of
 from gossipchat.team.joining.join_code import fingerprint_of
 
 log = Logger()
@@ -99,7 +100,7 @@ class JoinRelay:
             return InviteReply(delivery=InviteDelivery.BUSY)
         if query.inviter == fingerprint_of(self._member.key):
             return await self._answer(query)
-        for device in self._member.team.roster.devices:
+        for device in team_of(self._member.peer).roster.devices:
             if fingerprint_of(device) == query.inviter:
                 return await self._forward(device, query)
         return InviteReply(delivery=InviteDelivery.UNKNOWN_INVITER)

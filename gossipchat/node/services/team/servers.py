@@ -29,6 +29,7 @@ from gossipchat.member.net.addresses import (
     source_address_for,
 )
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import find_team
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.server_names import server_names, with_id_suffix
 from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
@@ -83,7 +84,7 @@ class Servers:
 
     def all(self) -> list[Server]:
         """Return the current servers, sorted by name."""
-        team = self._member.peer.team
+        team = find_team(self._member.peer)
         if team is None or not team.roster.servers:
             return []
         profiles = self._people.table.server_profiles()

@@ -3,6 +3,7 @@
 from gossipchat.gossip.effects import InviteFrameReceived
 from gossipchat.member.config.settings import NodeSettings
 from gossipchat.member.running import RunningMember
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.people.revocations import RevocationFeed, Revocations
 from gossipchat.node.services.team.enrollment import Enrollment, OwnerServices, Restart
 from gossipchat.node.services.team.invites import InviteManager
@@ -47,7 +48,7 @@ class TeamServices:
                 chat.revocations,
                 chat.people.table.all,
                 chat.host.keys_of if chat.host else None,
-                order_key=lambda: member.peer.chat.handovers.order_key,
+                order_key=lambda: chat_of(member.peer).handovers.order_key,
             )
         self.enrollment = Enrollment(member, chat, configured, restart)
         if member.team_device is not None:

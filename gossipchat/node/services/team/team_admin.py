@@ -37,6 +37,7 @@ from gossipchat.member.async_utils import (
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,
@@ -351,7 +352,7 @@ class TeamAdmin:
         )
 
     def _founder_warnings(self, leaving: Iterable[PersonId]) -> Iterator[str]:
-        rooms = self._member.peer.chat.private_rooms
+        rooms = chat_of(self._member.peer).private_rooms
         people = self._people
         for person in sorted(leaving):
             devices = (

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.membership.events import Status
+from gossipchat.node.machines import TEAM
 from gossipchat.node.services.team.servers import Server
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
@@ -159,7 +160,7 @@ def node_with_server(team: TeamBuilder, name: str) -> FakeNode:
         is_local=False,
     )
     node.servers = SimpleNamespace(all=lambda: [hub])
-    node.member.is_server = lambda member: member.key == hub.key
+    node.peer.machines[TEAM] = SimpleNamespace(roster=team.roster)
     node.team_admin = SimpleNamespace(
         roster=team.roster,
         stored_recovery_key=lambda: None,

@@ -16,6 +16,7 @@ from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.member.health import Health
 from gossipchat.member.monitoring.warning_list import WarningList
+from gossipchat.node.machines import CHAT
 from gossipchat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
@@ -33,8 +34,8 @@ def node() -> FakeNode:
 def peer(node: FakeNode) -> Any:
     """Replace the node's state machines with stubs, which report that all is well."""
     peer: Any = node.peer
-    peer.chat = MagicMock()
-    peer.chat.private_rooms.memory = MemoryCap("private_rooms", limit=100)
+    peer.machines[CHAT] = MagicMock()
+    peer.machines[CHAT].private_rooms.memory = MemoryCap("private_rooms", limit=100)
     peer.membership = MagicMock(dead_names=list)
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
@@ -120,14 +121,14 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
 ) -> None:
     peer.membership.dead_names = list
     peer.replication.behind = lambda _: {}
-    peer.chat.people.__contains__.return_value = True
-    peer.chat.people.get.return_value.nick = "mallory"
-    peer.chat.people.devices.is_admitted.return_value = True
+    peer.machines[CHAT].people.__contains__.return_value = True
+    peer.machines[CHAT].people.get.return_value.nick = "mallory"
+    peer.machines[CHAT].people.devices.is_admitted.return_value = True
     refusals = [RefusedAuthor(FEED.author, reason)]
     peer.replication.refusals = lambda: refusals
 
     (during,) = request_status(node)
-    peer.chat.people.devices.is_admitted.return_value = False
+    peer.machines[CHAT].people.devices.is_admitted.return_value = False
     (removed,) = request_status(node)
     refusals.clear()
     (after,) = request_status(node)
@@ -160,7 +161,7 @@ def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached
     replication = peer.replication
     replication.feed_limit_used = 0.9
     replication.own_allowance_used = 0.9
-    peer.chat.private_rooms.memory.charge("inviter", 90)
+    peer.machines[CHAT].private_rooms.memory.charge("inviter", 90)
 
     (status,) = request_status(node)
 

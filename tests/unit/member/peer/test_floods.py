@@ -74,6 +74,7 @@ from gossipchat.gossip.wire.frames import (
 )
 from gossipchat.gossip.wire.serf import encode_tags
 from gossipchat.member.peer import Peer
+from gossipchat.node.machines import chat_part
 from gossipchat.storage.engine.database import SCHEMA
 from gossipchat.storage.private_rooms.room_keys import NewBatch, RoomKeyTables
 from gossipchat.storage.private_rooms.room_records import RoomRecords, write_record
@@ -117,20 +118,17 @@ class Target:
         replication = Replication(
             self.key, ReplicationConfig(), rng, {}, author, members=membership.view
         )
-        self.peer = Peer(
-            membership,
-            replication,
-            Chat(
-                author,
-                AuthorIntroduction(ME),
-                ChatConfig(),
-                chat.StoredChat(room_source=RoomRecords(self._database)),
-                RNG.randbytes,
-                log=replication,
-                encryption_key=encryption_key_for(author.signing_key),
-                members=membership.view,
-            ),
+        machine = Chat(
+            author,
+            AuthorIntroduction(ME),
+            ChatConfig(),
+            chat.StoredChat(room_source=RoomRecords(self._database)),
+            RNG.randbytes,
+            log=replication,
+            encryption_key=encryption_key_for(author.signing_key),
+            members=membership.view,
         )
+        self.peer = Peer(membership, replication, parts=[chat_part(machine)])
         self.writers = [Author(flooder_key(n), epoch=1) for n in range(FLOODERS)]
         self.handle(Started())
         self.handle(LinkOpened(LINK, AuthorKey(b"n" * 32), dialed=False))

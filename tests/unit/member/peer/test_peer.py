@@ -27,6 +27,7 @@ from gossipchat.gossip.wire.datagrams import (
 from gossipchat.gossip.wire.frames import Claims, Digest, UnknownFrame
 from gossipchat.gossip.wire.memberlist import Ack, encode
 from gossipchat.member.peer import Peer
+from gossipchat.node.machines import chat_part
 from testbed.member_list import ManualMemberList
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
@@ -61,6 +62,9 @@ class FakeStateMachine:
         self.received.append(event)
         return self.respond(event)
 
+    def memory_usage(self) -> list[object]:
+        return []
+
     def peer_on(self, link: int) -> AuthorKey:
         return BENS_KEY
 
@@ -75,7 +79,7 @@ class PeerHarness:
         self.peer = Peer(
             membership=cast(Any, self.membership),
             replication=cast(Any, self.replication),
-            chat=cast(Any, self.chat),
+            parts=[chat_part(cast(Any, self.chat))],
         )
 
     def report(self, *changes: Member | MemberForgotten) -> None:

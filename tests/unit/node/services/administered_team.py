@@ -12,6 +12,7 @@ from gossipchat.base.system.data_files import TEAM_DIRECTORY
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.effects import Moment, Notify, RequestCompleted
 from gossipchat.gossip.membership.events import Status
+from gossipchat.node.machines import TEAM, chat_of
 from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.node.services.team.team_admin import TeamAdmin
 from gossipchat.storage.startup import StoredState
@@ -91,13 +92,13 @@ class _Node(TeamNode):
 class _Peer(LogPeer):
     """A ``LogPeer`` with stand-ins for the team and membership state machines."""
 
-    team: Any
+    membership: Any
 
     def __init__(self, peer: LogPeer, node: TeamNode, team: InlineTeam) -> None:
-        super().__init__(peer.replication, peer.chat, lambda: node.wall_ms)
+        super().__init__(peer.replication, chat_of(peer), lambda: node.wall_ms)
         self._node = node
         self._inline_team = team
-        self.team = _TeamMachine(node, team.builder)
+        self.machines[TEAM] = _TeamMachine(node, team.builder)
         self.membership = self
 
     def live_keys(self) -> list[AuthorKey]:

@@ -6,6 +6,7 @@ from gossipchat.base.errors import RateLimitError, RefusedError
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.replies import ParentState
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import RENAME_BURST, RENAME_INTERVAL
 from tests.unit.node.services.builders import SharedNode
@@ -100,7 +101,7 @@ def test_account_that_has_filled_the_node_with_rooms_cannot_create_more() -> Non
     shared.invite(shared.alice, shared.eve, history=False)
     own_room = shared.wait(shared.eve.rooms.create_private("&mine"))
     # This stands for thousands of rooms that Eve has created and left.
-    memory = shared.node.peer.chat.private_rooms.memory
+    memory = chat_of(shared.node.peer).private_rooms.memory
     memory.limit = 2 * memory.used
 
     with pytest.raises(RefusedError, match="too many rooms"):

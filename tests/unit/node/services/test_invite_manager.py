@@ -21,6 +21,7 @@ from gossipchat.gossip.membership.identity import IPV6_TAG
 from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.state_files import write_file
+from gossipchat.node.machines import team_of
 from gossipchat.node.services.team.invites import (
     MAX_CLOSED_INVITES,
     MAX_OPEN_INVITES,
@@ -73,10 +74,8 @@ class Scene:
             files=member.files,
             peer=member.peer,
             reactor=member.reactor,
-            team=member.team,
             driver=member.driver,
             members=member.members,
-            is_server=lambda other: True,
             address=LOOPBACK,
             bound=LOOPBACK,
             transport=SimpleNamespace(
@@ -215,8 +214,9 @@ def test_beacons_are_answered_only_while_an_invite_is_open() -> None:
 def test_code_has_only_a_valid_ipv6_address_of_a_live_server(
     tag: str, status: Status, is_included: bool
 ) -> None:
-    scene = Scene()
-    scene.node.update_member(scene.node.make_member("hub", status, **{IPV6_TAG: tag}))
+    scene = Scene(team_with_server())
+    hub = scene.node.make_member("hub", status, **{IPV6_TAG: tag})
+    scene.node.update_member(replace(hub, key=scene.team["hub"].key))
 
     others = [each for each in scene.create().addresses if not each.is_loopback]
 
@@ -257,7 +257,8 @@ def test_device_is_not_approved_if_its_admission_has_no_effect() -> None:
 
 def test_response_that_does_not_fit_into_a_frame_is_not_sent() -> None:
     scene = Scene()
-    scene.member.team.evidence_for = lambda device: (bytes(MAX_INVITE_REPLY_BYTES),)
+    team: Any = team_of(scene.member.peer)
+    team.evidence_for = lambda device: (bytes(MAX_INVITE_REPLY_BYTES),)
 
     with pytest.raises(DecodeError, match="join response"):
         scene.team.wait(scene.apply(scene.create()))

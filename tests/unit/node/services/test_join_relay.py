@@ -17,6 +17,7 @@ from gossipchat.base.types import Address
 from gossipchat.gossip.effects import InviteFrameReceived
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
 from gossipchat.node.datadir.data_switch import STAGING_DIRECTORY, is_switch_pending
+from gossipchat.node.machines import TEAM
 from gossipchat.node.services.team.join_relay import (
     BURST_SECONDS,
     FORWARD_TIMEOUT,
@@ -59,8 +60,10 @@ class Relay:
         links = SimpleNamespace(send_if_room=lambda _, frame: self.sent.append(frame))
         member: Any = SimpleNamespace(
             key=self.team.device("anna"),
-            team=self.team,
-            peer=SimpleNamespace(routing=SimpleNamespace(link_to={self.bert: 1}.get)),
+            peer=SimpleNamespace(
+                routing=SimpleNamespace(link_to={self.bert: 1}.get),
+                machines={TEAM: self.team},
+            ),
             transport=SimpleNamespace(
                 reactor=self.clock,
                 call_later=self.clock.callLater,

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
 from gossipchat.gossip.wire.datagrams import DeliveryQuestion
 from gossipchat.gossip.wire.frames import Digest, FeedRanges
+from gossipchat.node.machines import CHAT
 from gossipchat.node.services.durable_log.out_of_date import CATCH_UP_TIMEOUT, catch_up
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
@@ -33,7 +34,7 @@ def begin_removal(node: ReplicationHarness, clock: Clock) -> list[str]:
         key=node.core.local_key,
         reactor=clock,
         peer=SimpleNamespace(
-            replication=node.core, chat=SimpleNamespace(people=people)
+            replication=node.core, machines={CHAT: SimpleNamespace(people=people)}
         ),
         driver=SimpleNamespace(feed=node.handle),
     )

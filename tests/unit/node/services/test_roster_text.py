@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipchat.node.machines import chat_of
 from gossipchat.node.services.team.roster_text import RosterText
 from gossipchat.team.roster.changes import sign_device_list
 from gossipchat.team.roster.edits import RosterEdit
@@ -14,7 +15,7 @@ from tests.inline_team import InlineTeam
 def text_on_owners_node(team: TeamBuilder, **device_names: str) -> RosterText:
     node = InlineTeam(team)["anna"]
     for device, name in device_names.items():
-        node.peer.chat.people.devices.set_name(team.device(device), name)
+        chat_of(node.peer).people.devices.set_name(team.device(device), name)
     return RosterText(team.roster, node.people)
 
 

@@ -112,6 +112,6 @@ def test_lost_server_is_sought_only_at_a_valid_address(
     team.disconnect("hub")
     member: Any = team["anna"].member
     member.joining = SimpleNamespace(has_live_peers=lambda: True)
-    member.peer.routing = SimpleNamespace(is_relayed=False)
+    member.peer._routing = SimpleNamespace(is_relayed=False)
 
     assert team["anna"].servers.addresses_to_try() == expected

@@ -6,6 +6,7 @@ import pytest
 
 from gossipchat.base.errors import ConfirmationNeededError, RefusedError
 from gossipchat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.node.machines import chat_of, team_of
 from gossipchat.node.services.team.team_admin import MIN_ID_DIGITS, TURN_SECONDS
 from gossipchat.team.roster.edits import RosterEdit
 from gossipchat.team.roster.statements import TeamRank
@@ -129,7 +130,7 @@ def test_device_is_found_only_by_a_name_or_id_that_fits_no_other() -> None:
         with pytest.raises(RefusedError, match="anna has no device named"):
             admin.find_device(anna, text)
 
-    devices = team["anna"].peer.chat.people.devices
+    devices = chat_of(team["anna"].peer).people.devices
     devices.set_name(builder.device("impostor"), new.hex())
     assert admin.find_device(anna, new.hex()) == new
 
@@ -174,7 +175,7 @@ def test_person_who_asks_to_leave_is_removed_unless_there_is_an_obstacle(
     team = AdministeredTeam(builder)
     admin = team.admin("anna")
     if obstacle == "full roster":
-        vars(team["anna"].member.team)["is_nearly_full"] = True
+        vars(team_of(team["anna"].member.peer))["is_nearly_full"] = True
     elif obstacle == "stopped":
         admin.stop()
     elif obstacle == "missing entry":

@@ -20,7 +20,7 @@ from gossipchat.gossip.wire.frames import (
     RosterQuery,
     RosterStatements,
 )
-from gossipchat.member.monitoring.status import team_warnings
+from gossipchat.node.team_device import team_warnings
 from gossipchat.team.roster.evaluation import evaluate
 from gossipchat.team.roster.events import RosterChanged
 from gossipchat.team.roster.statements import (

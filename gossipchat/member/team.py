@@ -1,0 +1,53 @@
+"""What a member needs of its team. ``gossipchat.node.team_device`` implements it."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.base.status import TeamStatus
+from gossipchat.base.types import Address
+from gossipchat.base.warnings import Problem
+from gossipchat.gossip.effects import DeviceRoster
+from gossipchat.gossip.membership.machine import Membership
+from gossipchat.gossip.replication.machine import Replication
+from gossipchat.gossip.routing.machine import Routing
+from gossipchat.gossip.wire.keyring import KeyRing
+from gossipchat.member.driver import Driver
+from gossipchat.member.net.transport import Transport
+from gossipchat.member.peer import Part, Peer
+
+
+class Team(Protocol):
+    """A member's place in its team."""
+
+    id: bytes
+    keyring: KeyRing
+
+    @property
+    def roster(self) -> DeviceRoster:
+        """The current roster."""
+
+    @property
+    def make_peer(
+        self,
+    ) -> Callable[[Membership, Replication, Routing, Sequence[Part]], Peer]:
+        """The constructor of a ``Peer`` that has the team's state machines."""
+
+    def connect(self, driver: Driver, transport: Transport) -> None:
+        """Start carrying out the team's effects for a driver."""
+
+    def handle_beacon(self, address: Address) -> None:
+        """Try to join a device that LAN discovery has found."""
+
+    def handle_event(self, event: object) -> None:
+        """Handle one of the member's events."""
+
+    def status(self) -> TeamStatus:
+        """Return the team's part of the member's status."""
+
+    def problems(self) -> Iterable[Problem]:
+        """Return what is wrong with this device's place in the team."""
+
+    def close(self) -> Deferred[None]:
+        """Finish writing."""
