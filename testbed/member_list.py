@@ -2,6 +2,8 @@
 
 from random import Random
 
+from msgspec.structs import replace
+
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership.core.members import LocalNode, MemberRecord, Members
 from gossipchat.gossip.membership.events import (
@@ -72,8 +74,8 @@ class ManualMemberList:
         previous = None if record is None else record.as_member()
         if record is None:
             record = MemberRecord(member.name, member.address)
-        record.address = member.address
-        self._members.set_identity(record, member.key, member.tags)
+        claim = replace(record.as_alive(), address=member.address)
+        self._members.set_record(record, claim, key=member.key, tags=member.tags)
         self._members.set_state(record, member.incarnation, _STATES[member.status], now)
         return record.changed_from(previous)
 

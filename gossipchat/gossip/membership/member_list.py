@@ -129,14 +129,17 @@ class MemberList:
     def __init__(
         self,
         local: ListedMember,
+        *,
         by_name: Mapping[NodeName, ListedMember],
         by_key: Mapping[AuthorKey, Sequence[ListedMember]],
+        by_address: Mapping[Address, Sequence[ListedMember]],
         agents: Collection[ListedMember],
     ) -> None:
         self.local = local
         self.agents = agents
         self._by_name = by_name
         self._by_key = by_key
+        self._by_address = by_address
 
     def __iter__(self) -> Iterator[ListedMember]:
         """Iterate over all members, including this node."""
@@ -154,6 +157,10 @@ class MemberList:
         """Return the ``preferred`` record of another node, or None if it has none."""
         # A member with our key is this node under an earlier name, or a clone of it.
         return None if key == self.local.key else preferred(self._by_key.get(key, ()))
+
+    def all_at(self, address: Address) -> Sequence[ListedMember]:
+        """Return the members that advertise an address, except for this node."""
+        return self._by_address.get(address, ())
 
     def is_live(self, key: AuthorKey) -> bool:
         """Return whether another node is alive or suspect."""

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, NodeName, split_host_port
-from gossipchat.gossip.membership.events import MemberChanged, MemberForgotten, Status
+from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import ROUTE_TAG
 from gossipchat.gossip.membership.member_list import (
     ListedMember,
@@ -107,7 +107,7 @@ class KnownNode(Struct, frozen=True):
 
 class RouteDirectory:
     """
-    The other members, indexed by key, by relay ID and by address.
+    The other members, with their parsed routes.
 
     The indexes refer to membership's records, so a change of status leaves them alone.
 
@@ -119,7 +119,6 @@ class RouteDirectory:
 
     def __init__(self) -> None:
         self.relayed: dict[AuthorKey, KnownNode] = {}
-        self._names_by_address: dict[Address, list[NodeName]] = {}
         self._by_key: dict[AuthorKey, KnownNode] = {}
         self._by_relay_id: dict[bytes, KnownNode] = {}
 
@@ -177,42 +176,19 @@ class RouteDirectory:
 
     def index_all(self) -> None:
         """Index the members that were restored from disk, which no report lists."""
-        for member in self._members:
-            self._add_address(member.name, member.address)
         for key in self._members.keys():  # noqa: SIM118
             self._index_node(key, self._members.with_key(key))
 
     def update(self, report: MembersChanged) -> None:
         """Index the members that have a new identity, and drop the forgotten ones."""
-        for change in report.changes:
-            if isinstance(change, MemberForgotten) and change.previous is not None:
-                self._remove_address(change.name, change.previous.address)
-            elif isinstance(change, MemberChanged):
-                member = change.member
-                if change.previous and change.previous.address != member.address:
-                    self._remove_address(member.name, change.previous.address)
-                self._add_address(member.name, member.address)
         for node in report.nodes:
             if not node.is_status_only:
                 self._index_node(node.key, node.member)
 
     def _member_at(self, address: Address) -> ListedMember | None:
         local_key = self._members.local.key
-        members = map(self._members.named, self._names_by_address.get(address, ()))
-        others = [each for each in members if each and each.key != local_key]
-        # Our own name may have passed to a member elsewhere, after a name conflict.
-        return preferred([each for each in others if each.address == address])
-
-    def _add_address(self, name: NodeName, address: Address) -> None:
-        names = self._names_by_address.setdefault(address, [])
-        if name not in names:
-            names.append(name)
-
-    def _remove_address(self, name: NodeName, address: Address) -> None:
-        names = self._names_by_address.pop(address, ())
-        others = [other for other in names if other != name]
-        if others:
-            self._names_by_address[address] = others
+        members = self._members.all_at(address)
+        return preferred([each for each in members if each.key != local_key])
 
     def _index_node(self, key: AuthorKey, member: ListedMember | None) -> None:
         self.relayed.pop(key, None)
