@@ -11,6 +11,7 @@ Each hop uses a link if there is one. Otherwise two reachable members use UDP, s
 large cluster does not need a link from every member to every relay.
 """
 
+from bisect import bisect
 from collections.abc import Iterator, Sequence
 
 from gossipchat.base.errors import DecodeError
@@ -226,7 +227,8 @@ def _hops_for_attempt(
         for member in state.members
         if member.is_live and member.key != target and _can_send_to(state, member.key)
     )
-    first = (attempt - 1) * HOPS_PER_ATTEMPT
+    # Each node starts after its own key, or a few members would forward for everyone.
+    first = bisect(candidates, state.key) + (attempt - 1) * HOPS_PER_ATTEMPT
     turns = range(first, first + min(HOPS_PER_ATTEMPT, len(candidates)))
     return [candidates[turn % len(candidates)] for turn in turns]
 
