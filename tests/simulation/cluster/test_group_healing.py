@@ -117,7 +117,7 @@ def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
     cluster.run(4)
     # About ten pings cross in each second, and any that the heal has not overtaken
     # starts a comparison. Five is typical.
-    assert sent[PushPull] <= size / 4
+    assert sent[PushPull] <= size / 5
     refutations = sum(node.counters["refuted"] for node in cluster.running_nodes)
     assert refutations <= (size / 4 if seconds == 3 else 0)
 
