@@ -205,7 +205,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         yield _single(
             "kv_size_bytes",
-            "Size of the key-value store, including tombstones.",
+            "Size of the key-value store as it counts toward its limit.",
             usage.size_bytes,
         )
         yield _single("kv_limit_bytes", "The setting kv.max_bytes.", usage.limit_bytes)

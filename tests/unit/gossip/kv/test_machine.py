@@ -2,6 +2,7 @@
 
 import sys
 import tracemalloc
+from itertools import cycle, islice
 
 import pytest
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from gossipchat.gossip.wire.datagrams import LatestWrite
 from gossipchat.gossip.wire.frames import (
     FOREVER,
     BucketRequest,
+    Row,
     Rows,
     RowsAck,
     RowsKind,
@@ -319,6 +321,45 @@ def test_store_counts_as_full_until_the_refused_write_would_fit() -> None:
     states.append(member.machine.is_full)
 
     assert states == [False, True, False]
+
+
+def invisible_rows(count: int, *, horizon_ms: int) -> list[Row]:
+    """Return a departed run's value, an expired value and a tombstone, in turn."""
+    owned = replace(row(expires_ms=horizon_ms), is_owned=True)
+    expired = replace(owned, is_owned=False, expires_ms=START_MS - 1)
+    deleted = replace(expired, value=None, expires_ms=0)
+    kinds = islice(cycle([owned, expired, deleted]), count)
+    return [replace(each, key=f"gone/{number}") for number, each in enumerate(kinds)]
+
+
+def test_invisible_rows_that_will_expire_leave_the_limit_to_other_rows() -> None:
+    member = Member(ALICE, config=KvConfig(max_bytes=10_000))
+    member.receive_rows(ALICE, *invisible_rows(14, horizon_ms=START_MS + 60_000))
+
+    member.write("fits", bytes(9000))
+    assert not member.all_of(RequestRejected)
+
+    member.write("gone/0", b"value")
+    (refusal,) = member.all_of(RequestRejected)
+    assert refusal.request_id == "gone/0"
+
+
+def test_write_beyond_twice_the_limit_is_told_when_room_returns() -> None:
+    member = Member(ALICE, config=KvConfig(max_bytes=10_000))
+    heartbeat = row("heartbeat", expires_ms=START_MS + 5000)
+    gone = invisible_rows(30, horizon_ms=START_MS + 600_000)
+    member.receive_rows(ALICE, heartbeat, *gone)
+
+    member.write("flag", b"on")
+    (refusal,) = member.all_of(RequestRejected)
+    assert "starting in 10 minutes" in refusal.reason
+    assert member.machine.is_full
+    assert not member.machine.is_refusing
+
+    pass_time(member, 600)
+    member.write("flag", b"on")
+    assert member.all_of(RequestRejected) == [refusal]
+    assert not member.machine.is_full
 
 
 def test_backlog_of_a_full_disk_is_retried_in_parts_and_saved_completely() -> None:

@@ -56,6 +56,7 @@ def test_table_depends_only_on_the_merge_and_not_on_the_history(
 
     assert stepwise.hashes == direct.hashes
     assert (stepwise.size, stepwise.live_size) == (direct.size, direct.live_size)
+    assert stepwise.counted_size == direct.counted_size
     assert stepwise.live == direct.live
 
 
