@@ -26,7 +26,8 @@ class BroadcastMessage(Struct, frozen=True):
     increase but are not consecutive, and are valid only for this data directory."""
     late: Stable[bool] = False
     """Whether this member's streams delivered the broadcast out of order, because they
-    had stopped waiting for it. It came after a later broadcast from the same sender."""
+    had stopped waiting for it. It came after a later broadcast from the same sender, or
+    after the ``PositionError`` that reported it as missing."""
 
     @property
     @stable

@@ -99,6 +99,7 @@ class Readers:
         self.messages: list[JsonObject] = []
         self._node = node
         self._broadcasts = ""
+        self._late_broadcasts = ""
         self._position = 0
         self._known: KnownLosses | None = None
         self._follow(since=0)
@@ -116,6 +117,12 @@ class Readers:
             pass
         assert letters(self.messages) == self._broadcasts
         return self._broadcasts
+
+    def late(self) -> str:
+        """Return what was marked as late, which must be the same for the two."""
+        late_messages = [each for each in self.messages if each.get("late")]
+        assert letters(late_messages) == self._late_broadcasts
+        return self._late_broadcasts
 
     def _follow(self, **fields: object) -> None:
         self._client = self._node.api
@@ -135,6 +142,8 @@ class Readers:
         self._known = page.known
         for stored in page.broadcasts:
             self._broadcasts += stored.broadcast.payload.decode()
+            if stored.is_late:
+                self._late_broadcasts += stored.broadcast.payload.decode()
             self._position = stored.position
         return bool(page.broadcasts)
 
@@ -215,6 +224,7 @@ def test_readers_are_told_at_each_gap_if_some_entries_in_between_have_arrived(
     wait_out(team)
 
     assert readers.read() == "!b!d"
+    assert not readers.late()
 
 
 def test_readers_are_told_at_both_parts_of_a_gap_that_was_split_during_the_wait(
@@ -479,20 +489,25 @@ def test_readers_are_told_after_a_restart_that_interrupted_the_wait(
     assert readers.read() == "a!"
 
 
-def test_entries_are_still_accepted_after_a_member_has_reported_their_expiry(
+def test_entries_that_arrive_after_the_notice_of_their_expiry_are_late(
     team: InlineTeam,
 ) -> None:
+    """A reader that has reloaded its state must not take them for the latest ones."""
     readers = Readers(team["bert"])
     team.disconnect("bert")
     kept = send_and_capture(team, "a")
+    send(team, "anna", "b")
     expire_all(team, "anna")
     team.connect("anna", "bert")
     wait_out(team)
     team.disconnect("bert")
 
     team.inject("bert", *kept)
+    team.connect("anna", "bert")
+    send(team, "anna", "c")
 
-    assert readers.read() == "!a"
+    assert readers.read() == "!ac"
+    assert readers.late() == "a"
 
 
 def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
@@ -516,6 +531,7 @@ def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
 
     send(team, "anna", "b")
     assert readers.read() == "a!b"
+    assert not readers.late()
     team.disconnect("bert")
     team["bert"].restart()
     team.connect("anna", "bert")

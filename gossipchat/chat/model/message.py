@@ -120,7 +120,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """The place in this node's live streams. It is negative for history, and 0 while
     the message waits for its turn."""
     is_overtaken: bool = False
-    """Whether live streams delivered a later entry of the same feed first."""
+    """Whether live streams first delivered a later entry of the same feed, or a notice
+    that this one had expired."""
     was_broadcast: bool = False
     """Whether it was passed on as it was written, rather than fetched afterward. This
     is not stored."""

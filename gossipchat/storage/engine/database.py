@@ -203,7 +203,7 @@ NEWS_SCHEMA = f"""
         epoch INTEGER NOT NULL,  -- the signed epoch, even for a branch
         settled BLOB,  -- the ranges that were stored or are below the floor
         skipped_seq INTEGER NOT NULL DEFAULT 0,  -- nothing up to here is waited for
-        -- The last entry that the neighbors have deleted before it could be fetched.
+        -- The last entry that retention has deleted before it could be released.
         expired_seq INTEGER NOT NULL DEFAULT 0,
         expired_key INTEGER NOT NULL DEFAULT {-(2**63)},
         complete_up_to INTEGER NOT NULL DEFAULT 0,  -- nothing before it is missing

@@ -78,7 +78,7 @@ class ReleasedItem(NamedTuple):
 
     item: Item
     is_overtaken: bool
-    """Whether a later entry of its author was released before it."""
+    """Whether a later entry of its author, or a notice of its expiry, came first."""
 
 
 class Sorted(NamedTuple):
@@ -149,7 +149,10 @@ class _Feed(Struct, kw_only=True):
         self.released_seq = item.seq
         self.released_key = item.order_key
         # A new feed cannot wait for its author's previous one, whose end is unknown.
-        return ReleasedItem(item, is_overtaken=item.order_key < self.other_feeds_key)
+        follows_newer_feed = item.order_key < self.other_feeds_key
+        # Readers have been told that it expired, and may have reloaded newer state.
+        follows_notice = item.seq <= self.expired_seq
+        return ReleasedItem(item, is_overtaken=follows_newer_feed or follows_notice)
 
 
 class NewsQueue:
@@ -313,6 +316,9 @@ class NewsQueue:
         has_missed = is_waiting or feed.has_missed(expired.last)
         is_before_join = feed.is_before_join(expired, joined_key)
         feed.settled = feed.settled.union(span(1, expired.last))
+        if has_missed:
+            # A batch from the gap may still be on its way to the disk.
+            feed.expire(expired.last, expired.order_key)
         feeds.save()
         return has_missed and not is_before_join
 

@@ -405,6 +405,19 @@ def test_expiry_notice_is_kept_while_any_earlier_broadcast_is() -> None:
         read_broadcasts(bob.reader, remaining.position, known)
 
 
+def test_entry_that_is_stored_below_a_floor_after_its_notice_is_late() -> None:
+    """The first entry was on its way to the disk when retention deleted the second."""
+    ann, bob, _ = acquaintances()
+    first, second = write(ann, "first", "second")
+    bob.receive([second])
+    while bob.tables.retention.evict(1).deleted_bytes:
+        bob.tables.row_ids.clear()
+
+    bob.receive([first, *write(ann, "third")])
+
+    assert streamed(bob) == ["first*", "third"]
+
+
 def test_restored_snapshot_refuses_the_positions_that_were_given_out_after_it() -> None:
     ann, bob, _ = acquaintances()
     broadcast(ann, "a")
