@@ -20,16 +20,22 @@ KEYS = [f"job-{number}" for number in range(100)]
 
 def main(name: str, listen: str, seed: str) -> None:
     """Join, and answer commands until the input ends."""
-    with Cluster(listen, [seed], name=name) as cluster:
+    with Cluster(listen=listen, seeds=[seed], name=name) as cluster:
         cluster.joined(timeout=120)
         print(len(cluster.members()), flush=True)
         commands: dict[str, Callable[[], object]] = {
-            "count": lambda: cluster.status().result().members,
+            "count": lambda: _count_members(cluster),
             "owns": lambda: _time_calls(cluster.owns),
             "owner": lambda: _time_calls(cluster.owner),
         }
         for line in sys.stdin:
             print(json.dumps(commands[line.strip()]()), flush=True)
+
+
+def _count_members(cluster: Cluster) -> object:
+    status = cluster.status()
+    # An older checkout wraps the value.
+    return (status.result() if hasattr(status, "result") else status).members
 
 
 def _time_calls(function: Callable[[str], object]) -> float:

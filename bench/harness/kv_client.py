@@ -19,9 +19,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import count
 from typing import Any, Protocol
 
+import gossipchat
 from bench.harness.brokers import HOST
 from bench.harness.stats import percentile
-from gossipchat import Cluster
 
 BUCKET = "bench"
 
@@ -65,7 +65,9 @@ class Member:
     async def open(self, data_dir: str, *seeds: str) -> dict[str, Any]:
         """Start the member, and say how long it took until its store was loaded."""
         started_at = time.monotonic()
-        cluster = Cluster(seeds=seeds, data=data_dir).start()
+        # In an older checkout, the calls of Cluster can be awaited.
+        cluster_type: Any = getattr(gossipchat, "AsyncCluster", gossipchat.Cluster)
+        cluster = await cluster_type(seeds=seeds, data=data_dir).start()
         self.store = await cluster.kv(TIMEOUT)
         return {
             "load_time": time.monotonic() - started_at,
@@ -75,7 +77,8 @@ class Member:
 
     async def get(self, key: str) -> bytes | None:
         """Read this member's copy."""
-        return self.store.get(key)
+        value: bytes | None = self.store.get(key)
+        return value
 
     async def put(self, key: str, value: bytes) -> None:
         """Write to this member's disk."""

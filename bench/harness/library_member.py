@@ -2,7 +2,7 @@
 A library member for the ``loop`` workload, which runs under any version's interpreter.
 
 Usage: library_member.py DATA_DIR listen SEED
-       library_member.py DATA_DIR send
+       library_member.py DATA_DIR send|send-async
 
 Each line of input and output is a JSON value. A listener reports that it is ready, and
 then what it has received in each loop. The sender reports its address, and then follows
@@ -20,6 +20,7 @@ from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
+import gossipchat
 from gossipchat import Cluster
 
 PAYLOAD = b"x" * 200
@@ -137,16 +138,12 @@ def _send(data_dir: str) -> None:
         report(str(cluster.address))
         send = partial(cluster.broadcast, PAYLOAD)
 
-        def run_in_flight(count: int, seconds: float) -> list[float]:
-            return asyncio.run(run_tasks(send, count, seconds))
-
         def run_batches(count: int, seconds: float) -> list[float]:
             send_batch = partial(cluster.broadcast_many, [PAYLOAD] * count)
             return time_calls(send_batch, seconds)
 
         loops: dict[str, RunLoop] = {
             "senders": partial(run_threads, send),
-            "in-flight": run_in_flight,
             "queries": partial(_ask_owner, cluster),
         }
         if HAS_BROADCAST_MANY:
@@ -154,11 +151,35 @@ def _send(data_dir: str) -> None:
         serve(loops, send_end=partial(cluster.broadcast, END))
 
 
+def _send_async(data_dir: str) -> None:
+    # In an older checkout, the calls of Cluster can be awaited.
+    cluster_type: Any = getattr(gossipchat, "AsyncCluster", Cluster)
+    cluster = cluster_type(data=data_dir, **WITH_LOG)
+    send = partial(cluster.broadcast, PAYLOAD)
+
+    async def call(method: Callable[..., Awaitable[object]], *args: object) -> None:
+        await method(*args)
+
+    with asyncio.Runner() as runner:
+
+        def run_in_flight(count: int, seconds: float) -> list[float]:
+            return runner.run(run_tasks(send, count, seconds))
+
+        runner.run(call(cluster.start))
+        report(str(cluster.address))
+        serve(
+            {"in-flight": run_in_flight},
+            send_end=lambda: runner.run(call(cluster.broadcast, END)),
+        )
+
+
 def _ask_owner(cluster: Cluster, threads: int, seconds: float) -> list[float]:
     key = next(key for key in map(str, range(1000)) if not cluster.owns(key))
 
     def ask() -> None:
-        replies = cluster.query("lookup", names=[cluster.owner(key)]).result()
+        replies = cluster.query("lookup", names=[cluster.owner(key)])
+        if hasattr(replies, "result"):  # An older checkout wraps the value.
+            replies = replies.result()
         assert PAYLOAD in [reply.payload for reply in replies], replies
 
     return run_threads(ask, threads, seconds)
@@ -167,5 +188,7 @@ def _ask_owner(cluster: Cluster, threads: int, seconds: float) -> list[float]:
 if __name__ == "__main__":
     if sys.argv[2] == "listen":
         _listen(sys.argv[1], seed=sys.argv[3])
+    elif sys.argv[2] == "send-async":
+        _send_async(sys.argv[1])
     else:
         _send(sys.argv[1])

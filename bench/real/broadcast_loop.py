@@ -40,7 +40,7 @@ class Kind(StrEnum):
     SENDERS = "senders"
     """Each of several threads waits for one message at a time. NATS uses tasks."""
     IN_FLIGHT = "in-flight"
-    """One thread keeps several calls in flight."""
+    """One event loop keeps several calls in flight."""
     BATCH = "batch"
     """Each call sends several messages."""
     QUERIES = "queries"
@@ -80,16 +80,22 @@ def measure_loops(
     systems: Sequence[System], loops: Sequence[Loop], seconds: float, runs: int = 1
 ) -> Iterator[Row]:
     """Measure some versions of gossipchat, and the brokers that are installed."""
-    starts: dict[str, _Start] = {}
+    starts: list[tuple[str, _Start]] = []
+    # Calls are kept in flight with AsyncCluster, so those loops have their own sender.
+    modes = dict.fromkeys(
+        "send-async" if loop.kind is Kind.IN_FLIGHT else "send" for loop in loops
+    )
     for system in systems:
         if system.is_gossipchat:
-            starts[system.name] = partial(_start_members, system)
+            starts += [
+                (system.name, partial(_start_members, system, mode)) for mode in modes
+            ]
     for broker in BROKERS:
         if broker.is_installed:
-            starts[broker.name] = partial(_start_clients, broker)
+            starts.append((broker.name, partial(_start_clients, broker)))
     # The systems take turns, because the machine's speed drifts.
     for _ in range(runs):
-        for name, start in starts.items():
+        for name, start in starts:
             for row in _measure_system(start, loops, seconds):
                 yield {"system": name, **row}
 
@@ -113,9 +119,11 @@ def format_loops(rows: Sequence[Row]) -> str:
     return report
 
 
-def _start_members(system: System, home: Path, stack: ExitStack) -> _Programs:
+def _start_members(
+    system: System, mode: str, home: Path, stack: ExitStack
+) -> _Programs:
     program = (system.executable("python"), library_member.__file__)
-    sender = spawn(stack, *program, home / "sender", "send")
+    sender = spawn(stack, *program, home / "sender", mode)
     address = _read(sender)
     listeners = [
         spawn(stack, *program, home / str(number), "listen", address)
@@ -142,7 +150,7 @@ def _measure_system(
             _read(listener)
         kinds = _read(programs.sender)
         # This opens every link and connection before anything counts.
-        _run_loop(programs, Loop(Kind.SENDERS), seconds=0.1)
+        _run_loop(programs, Loop(Kind(kinds[0])), seconds=0.1)
         for loop in loops:
             if loop.kind in kinds:
                 time.sleep(SETTLE_TIME)

@@ -41,7 +41,7 @@ def record(cluster: Cluster, path: Path) -> None:
 logging.basicConfig()
 leave_on_sigterm()
 command, directory, listen, *seeds = sys.argv[1:]
-with Cluster(listen, seeds, data=directory, broadcasts=True) as cluster:
+with Cluster(listen=listen, seeds=seeds, data=directory, broadcasts=True) as cluster:
     if command == "send":
         send(cluster)
     else:

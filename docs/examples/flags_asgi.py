@@ -14,15 +14,15 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from feature_flags import is_enabled, load_flags
+from feature_flags import REQUIRED_KEYS, is_enabled
 
-from gossipchat import Cluster, leave_on_sigterm
+from gossipchat import AsyncCluster, leave_on_sigterm
 
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 
-cluster = Cluster(seeds=os.environ["SEEDS"].split(","))
+cluster = AsyncCluster(seeds=os.environ["SEEDS"].split(","))
 
 
 @contextmanager
@@ -48,7 +48,7 @@ async def lifespan(scope: Message, receive: Receive, send: Send) -> None:
     async with cluster:
         # A timeout would fail the startup, and uvicorn would stop all of its workers.
         with exit_on_signals():
-            scope["state"]["store"] = await load_flags(cluster)
+            scope["state"]["store"] = await cluster.kv(None, require=REQUIRED_KEYS)
         leave_on_sigterm()
         await send({"type": "lifespan.startup.complete"})
         await receive()

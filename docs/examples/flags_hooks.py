@@ -5,7 +5,7 @@ from typing import Any
 
 def post_worker_init(worker: Any) -> None:
     """Load the flags, however long that takes, unless the worker is told to stop."""
-    from feature_flags import load_flags
+    from feature_flags import REQUIRED_KEYS
     from flags_wsgi import app, cluster
 
     from gossipchat import WaitTimeoutError, leave_on_sigterm
@@ -15,7 +15,7 @@ def post_worker_init(worker: Any) -> None:
     while worker.alive:
         worker.notify()  # gunicorn replaces a worker that is silent for too long.
         try:
-            app.config["STORE"] = load_flags(cluster, timeout=5).result()
+            app.config["STORE"] = cluster.kv(timeout=5, require=REQUIRED_KEYS)
             return
         except WaitTimeoutError as error:
             # An exception from this hook would make gunicorn stop all of its workers.

@@ -22,7 +22,7 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
-from gossipchat import ClusterService, KeyValueStore, TwistedCluster
+from gossipchat import ClusterService, TwistedCluster, TwistedKeyValueStore
 
 DRAIN_TIMEOUT = 20
 """Seconds that open connections have to finish when the service stops."""
@@ -35,7 +35,7 @@ class Checkout(Resource):
 
     isLeaf = True  # noqa: N815
 
-    def __init__(self, store: KeyValueStore) -> None:
+    def __init__(self, store: TwistedKeyValueStore) -> None:
         super().__init__()
         self.store = store
 

@@ -5,6 +5,7 @@ Stay online under a name, and print who else comes and goes.
 """
 
 import sys
+from uuid import uuid4
 
 from gossipchat import Cluster, KeyValueStore, leave_on_sigterm
 
@@ -26,9 +27,9 @@ def print_changes(store: KeyValueStore) -> None:
 def main(user: str, *seeds: str) -> None:
     """Run a member until the process is interrupted."""
     with Cluster(seeds=seeds) as cluster:
-        store = cluster.kv().result()
-        # A user can be on several members, so each has a key of its own.
-        store.put(f"online/{user}/{cluster.name}", b"", owned=True)
+        store = cluster.kv()
+        # A user can have several sessions, and each needs a key of its own.
+        store.put(f"online/{user}/{uuid4()}", b"", owned=True)
         print_changes(store)
 
 

@@ -17,10 +17,10 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat import KeyValueStore, TwistedCluster
+from gossipchat import TwistedCluster, TwistedKeyValueStore
 
 
-def find_providers(store: KeyValueStore, service: str) -> dict[str, str]:
+def find_providers(store: TwistedKeyValueStore, service: str) -> dict[str, str]:
     """Return the endpoint of each live member that offers a service, by member name."""
     prefix = f"services/{service}/"
     return {
@@ -29,7 +29,7 @@ def find_providers(store: KeyValueStore, service: str) -> dict[str, str]:
     }
 
 
-async def watch(store: KeyValueStore, service: str) -> None:
+async def watch(store: TwistedKeyValueStore, service: str) -> None:
     """Print a line whenever a provider of a service appears, moves or disappears."""
     prefix = f"services/{service}/"
     async for change in store.watch(prefix):
@@ -42,7 +42,9 @@ async def watch(store: KeyValueStore, service: str) -> None:
 
 async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
     """Run a member until the lookup has finished or the process is interrupted."""
-    cluster = TwistedCluster(options.listen, seeds=options.seed, name=options.name)
+    cluster = TwistedCluster(
+        listen=options.listen, seeds=options.seed, name=options.name
+    )
     await cluster.start(reactor)
     print(f"{cluster.name} at {cluster.address}", flush=True)
     store = await cluster.kv()

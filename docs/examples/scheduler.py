@@ -16,7 +16,7 @@ def schedule(
 ) -> None:
     """Call each job with the number of every period, on one of the workers."""
     first = int(time.time() / period)
-    store = cluster.kv(timeout=None).result()
+    store = cluster.kv(timeout=None)
     while True:
         for name, job in jobs.items():
             while cluster.owns(name, WORKER):

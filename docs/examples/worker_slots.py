@@ -16,7 +16,7 @@ def start_in_free_slot(data: Path, host: str, ports: range, **options: Any) -> C
     errors = []
     for port in ports:
         cluster = Cluster(
-            f"{host}:{port}", data=data / str(port), broadcasts=True, **options
+            listen=f"{host}:{port}", data=data / str(port), broadcasts=True, **options
         )
         try:
             return cluster.start()

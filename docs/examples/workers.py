@@ -13,14 +13,14 @@ during a network partition every job has an owner on each side.
 import asyncio
 import sys
 
-from gossipchat import Cluster, leave_on_sigterm
+from gossipchat import AsyncCluster, leave_on_sigterm
 
 JOBS = [f"job-{number}" for number in range(100)]
 
 
 async def work(name: str, listen: str, *seeds: str) -> None:
     """Print this worker's jobs at startup and after every membership change."""
-    async with Cluster(listen, seeds, name=name) as cluster:
+    async with AsyncCluster(listen=listen, seeds=seeds, name=name) as cluster:
         changes = cluster.changes()
         while True:
             our_jobs = [job for job in JOBS if cluster.owns(job)]

@@ -45,6 +45,7 @@ myst_enable_extensions = ["html_image"]
 myst_fence_as_directive = ["mermaid"]
 highlight_language = "text"
 
+autoclass_content = "both"
 autodoc_member_order = "bysource"
 autodoc_default_options = {"undoc-members": True}
 napoleon_use_ivar = True

@@ -20,7 +20,13 @@ class GossipChatError(Exception):
     Args:
         option: The option that the message suggests changing, such as ``listen``. The
             message does not spell it, because the library calls it an argument.
+
+    Attributes:
+        sent_count: In an error from ``broadcast_many``, how many of the first payloads
+            are known to be on disk.
     """
+
+    sent_count: Stable[int] = 0
 
     def __init__(self, *args: object, option: str | None = None) -> None:
         super().__init__(*args)

@@ -6,11 +6,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.errors import GossipChatError
 from gossipchat.library.futures import LockFreeFuture
 
 
@@ -19,9 +19,7 @@ class BroadcastCall(Struct, kw_only=True, eq=False):
 
     topic: str
     payloads: Sequence[bytes]
-    is_single: bool
-    """Whether the result is an ID, rather than a list of them."""
-    future: LockFreeFuture[Any] | asyncio.Future[Any]
+    future: LockFreeFuture[list[BroadcastId]] | asyncio.Future[list[BroadcastId]]
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of ``future``, if it has one."""
     topic_bytes: int = 0
@@ -53,7 +51,7 @@ def _set_results(calls: Iterable[BroadcastCall], error: BaseException | None) ->
         if call.future.done():
             continue  # The caller has stopped waiting.
         if error is None:
-            call.future.set_result(call.ids[0] if call.is_single else call.ids)
+            call.future.set_result(call.ids)
         else:
             call.future.set_exception(_error_for(call, error))
 
@@ -64,4 +62,7 @@ def _error_for(call: BroadcastCall, error: BaseException) -> BaseException:
     if call.ids:
         count = f"{len(call.ids)} of {len(call.payloads)}"
         message += f" (the first {count} broadcasts are on disk)"
-    return type(error)(message)
+    own_error = type(error)(message)
+    if isinstance(own_error, GossipChatError):
+        own_error.sent_count = len(call.ids)
+    return own_error

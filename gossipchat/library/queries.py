@@ -31,8 +31,8 @@ class IncomingQuery(Struct, frozen=True):
     """The name of the member that sent the query."""
 
 
-_Response = bytes | bytearray | memoryview | None
-QueryHandler = Callable[[IncomingQuery], _Response | Awaitable[_Response]]
+Response = bytes | bytearray | memoryview | None
+QueryHandler = Callable[[IncomingQuery], Response | Awaitable[Response]]
 
 
 class QueryDispatcher:
@@ -104,37 +104,41 @@ class HandlerRunner:
 
     Args:
         handler: The program's handler.
-        loop: The event loop on which each query becomes a task. With None, the queries
-            are handled one at a time on a separate thread.
+        get_loop: Returns the event loop on which each query becomes a task. With None,
+            the queries are handled one at a time on a separate thread.
     """
 
     def __init__(
-        self, handler: QueryHandler, loop: asyncio.AbstractEventLoop | None
+        self,
+        handler: QueryHandler,
+        get_loop: Callable[[], asyncio.AbstractEventLoop | None],
     ) -> None:
         self._handler = handler
-        self._loop = loop
-        self._queue = CallbackQueue(self._run_in_thread, loop=None)
+        self._get_loop = get_loop
+        self._queue = CallbackQueue(self._run_in_thread, get_loop=lambda: None)
 
-    def submit(self, query: IncomingQuery) -> Future[_Response]:
+    def submit(self, query: IncomingQuery) -> Future[Response]:
         """Start handling a query, and return a future for the handler's response."""
-        response: Future[_Response] = Future()
-        if self._loop is None:
+        response: Future[Response] = Future()
+        loop = self._get_loop()
+        if loop is None:
             self._queue.put((query, response))
-        elif self._loop.is_closed():
+        elif loop.is_closed():
             response.set_result(None)
         else:
-            response = asyncio.run_coroutine_threadsafe(self._run(query), self._loop)
+            response = asyncio.run_coroutine_threadsafe(self._run(query), loop)
         return response
 
-    async def _run(self, query: IncomingQuery) -> _Response:
-        return await _resolve(self._handler(query))
+    async def _run(self, query: IncomingQuery) -> Response:
+        response = self._handler(query)
+        return await response if isinstance(response, Awaitable) else response
 
-    def _run_in_thread(self, job: tuple[IncomingQuery, Future[_Response]]) -> None:
+    def _run_in_thread(self, job: tuple[IncomingQuery, Future[Response]]) -> None:
         query, future = job
         try:
             response = self._handler(query)
             if isinstance(response, Awaitable):
-                response = asyncio.run(_resolve(response))
+                raise UsageError("the handler returned an awaitable: use AsyncCluster")
         except Exception as exc:
             future.set_exception(exc)
         except BaseException as exc:
@@ -152,7 +156,3 @@ class _Registration:
     is_dropping: bool = False
     """Whether a query was dropped since the handler was last idle. Only the first such
     query is logged."""
-
-
-async def _resolve(response: _Response | Awaitable[_Response]) -> _Response:
-    return await response if isinstance(response, Awaitable) else response

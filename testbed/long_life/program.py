@@ -14,7 +14,7 @@ from pathlib import Path
 
 from msgspec import Struct, json
 
-from gossipchat import BroadcastMessage, Cluster, PositionError
+from gossipchat import AsyncCluster, BroadcastMessage, PositionError
 from testbed.long_life.journal import Journal, Record, Span, Told
 
 SEND_INTERVAL = 0.1
@@ -58,9 +58,9 @@ class Service:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, is_terminated.set)
         loop.add_signal_handler(STOP_SENDING, self._stop_sending)
-        self._cluster = Cluster(
-            settings.listen,
-            settings.seeds,
+        self._cluster = AsyncCluster(
+            listen=settings.listen,
+            seeds=settings.seeds,
             name=settings.name,
             data=settings.data,
             broadcasts=True,

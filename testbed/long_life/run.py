@@ -250,7 +250,9 @@ class LongLife:
                     return
                 listen = f"{self._lab.host}:0"
                 live.append(
-                    Cluster(listen, self._seeds, name=f"worker-{number}").start()
+                    Cluster(
+                        listen=listen, seeds=self._seeds, name=f"worker-{number}"
+                    ).start()
                 )
                 live[-1].joined()
                 if len(live) <= LIVE_WORKERS:

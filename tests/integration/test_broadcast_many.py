@@ -2,14 +2,20 @@
 
 import asyncio
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from gossipchat import BroadcastId, Cluster, RefusedError, UsageError
+from gossipchat import (
+    AsyncCluster,
+    BroadcastId,
+    BroadcastMessage,
+    Cluster,
+    RefusedError,
+    UsageError,
+)
 
 
 @pytest.fixture
@@ -22,7 +28,7 @@ def test_call_beyond_the_queue_limit_is_delivered_in_order(cluster: Cluster) -> 
     payloads = [b"%d" % number for number in range(11_000)]
     payloads[300:310] = [bytes(29_998)] * 10
 
-    ids = cluster.broadcast_many(iter(payloads), topic="é").result()
+    ids = cluster.broadcast_many(iter(payloads), topic="é")
 
     messages = list(islice(cluster.broadcasts(since=0), len(payloads)))
     assert [each.payload for each in messages] == payloads
@@ -33,7 +39,7 @@ def test_call_beyond_the_queue_limit_is_delivered_in_order(cluster: Cluster) -> 
         assert values == sorted(set(values))
     assert next(cluster.broadcasts(since=messages[7].position)) == messages[8]
     assert BroadcastId.parse(str(ids[255])) == ids[255]
-    assert cluster.status().result().entries < 100
+    assert cluster.status().entries < 100
 
 
 def test_one_invalid_payload_refuses_the_whole_call(cluster: Cluster) -> None:
@@ -49,11 +55,12 @@ def test_one_invalid_payload_refuses_the_whole_call(cluster: Cluster) -> None:
         with pytest.raises(UsageError):
             cluster.broadcast_many(payloads)
 
-    assert cluster.broadcast_many([]).result() == []
-    assert cluster.broadcast(b"first").result() == next(cluster.broadcasts(since=0)).id
+    assert cluster.broadcast_many([]) == []
+    assert cluster.broadcast(b"first") == next(cluster.broadcasts(since=0)).id
 
 
-def test_each_caller_among_threads_and_tasks_gets_its_own_id(cluster: Cluster) -> None:
+def test_each_caller_among_threads_and_tasks_gets_its_own_id(tmp_path: Path) -> None:
+    cluster = AsyncCluster(data=tmp_path, broadcasts=True)
     payloads_by_id = {}
 
     async def send(payload: bytes) -> None:
@@ -62,18 +69,25 @@ def test_each_caller_among_threads_and_tasks_gets_its_own_id(cluster: Cluster) -
     async def send_all(thread: int) -> None:
         await asyncio.gather(*(send(b"%d %d" % (thread, each)) for each in range(600)))
 
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(asyncio.run, map(send_all, range(4))))
+    async def send_and_read() -> list[BroadcastMessage]:
+        async with cluster:
+            threads = (asyncio.to_thread(asyncio.run, send_all(n)) for n in range(4))
+            await asyncio.gather(*threads)
+            broadcasts = cluster.broadcasts(since=0)
+            return [await anext(broadcasts) for _ in range(2400)]
 
-    messages = islice(cluster.broadcasts(since=0), 2400)
+    messages = asyncio.run(send_and_read())
     assert {each.id: each.payload for each in messages} == payloads_by_id
 
 
-def test_leave_waits_for_calls_even_if_another_is_canceled(cluster: Cluster) -> None:
+def test_leave_waits_for_calls_even_if_another_is_canceled(tmp_path: Path) -> None:
     async def send_and_leave() -> None:
-        canceled, *calls = (cluster.broadcast(b"a") for _ in range(100))
-        asyncio.ensure_future(canceled).cancel()
-        await cluster.leave()
+        async with AsyncCluster(data=tmp_path, broadcasts=True) as cluster:
+            canceled, *calls = (
+                asyncio.create_task(cluster.broadcast(b"a")) for _ in range(100)
+            )
+            await asyncio.sleep(0)  # Let the calls begin.
+            canceled.cancel()
         assert len(set(await asyncio.gather(*calls))) == 99
         with pytest.raises(UsageError, match="stopped"):
             await cluster.broadcast(b"b")
@@ -81,13 +95,17 @@ def test_leave_waits_for_calls_even_if_another_is_canceled(cluster: Cluster) -> 
     asyncio.run(send_and_leave())
 
 
-def test_full_queue_and_abort_fail_calls_instead_of_hanging(cluster: Cluster) -> None:
+def test_full_queue_and_abort_fail_calls_instead_of_hanging(tmp_path: Path) -> None:
     async def overfill_and_abort() -> None:
-        large = cluster.broadcast_many([bytes(30_000)] * 100_000)
-        with pytest.raises(RefusedError, match="already waiting"):
-            await cluster.broadcast(b"a")
-        await cluster.abort()
-        with pytest.raises(RefusedError, match="shutting down"):
-            await large
+        async with AsyncCluster(data=tmp_path, broadcasts=True) as cluster:
+            large = asyncio.create_task(
+                cluster.broadcast_many([bytes(30_000)] * 100_000)
+            )
+            await asyncio.sleep(0)  # Let the call begin.
+            with pytest.raises(RefusedError, match="already waiting"):
+                await cluster.broadcast(b"a")
+            await cluster.abort()
+            with pytest.raises(RefusedError, match="shutting down"):
+                await large
 
     asyncio.run(overfill_and_abort())

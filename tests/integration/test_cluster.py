@@ -391,7 +391,7 @@ class EncryptionTests(IntegrationTestCase):
             result = await alice.keys(operation, OTHER_KEY_BYTES)
             self.assertFalse(result.problems)
         with self.raises(UsageError, "install"):
-            await alice.keys("unknown-operation")
+            await alice.keys("unknown-operation")  # type: ignore[arg-type]
         with self.raises(UsageError, "16, 24 or 32"):
             await alice.keys("use")
 
@@ -427,7 +427,7 @@ class LifecycleTests(IntegrationTestCase):
 
         for member, message in [
             (
-                TwistedCluster(str(running.address)),
+                TwistedCluster(listen=str(running.address)),
                 "in use: choose another listen address",
             ),
             (
@@ -439,7 +439,7 @@ class LifecycleTests(IntegrationTestCase):
                 "stop --data .+`. or choose another data directory$",
             ),
             (
-                TwistedCluster("0.0.0.0:0", data=parent / ("x" * 300)),
+                TwistedCluster(listen="0.0.0.0:0", data=parent / ("x" * 300)),
                 "cannot use the data dir",
             ),
         ]:
@@ -479,7 +479,7 @@ class LifecycleTests(IntegrationTestCase):
         parent.startService()
         self.assertEqual(alive_names(alice), {"alice"})
 
-        conflicting = ClusterService(TwistedCluster(str(alice.address)))
+        conflicting = ClusterService(TwistedCluster(listen=str(alice.address)))
         conflicting.startService()
         self.assertIn("in use", str(await conflicting.cluster.gone()))
 

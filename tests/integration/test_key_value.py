@@ -10,11 +10,12 @@ import pytest
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from gossipchat import (
+    AsyncCluster,
     Cluster,
     KeyChange,
-    KeyValueStore,
     RefusedError,
     TwistedCluster,
+    TwistedKeyValueStore,
     UsageError,
     WaitTimeoutError,
 )
@@ -30,7 +31,7 @@ async def warning_texts(member: TwistedCluster) -> dict[str, str]:
 class KeyValueTestCase(IntegrationTestCase):
     async def open_store(
         self, name: str, *seeds: TwistedCluster, **options: Any
-    ) -> tuple[TwistedCluster, KeyValueStore]:
+    ) -> tuple[TwistedCluster, TwistedKeyValueStore]:
         member = await self.start_member(name, *seeds, **options)
         return member, await member.kv()
 
@@ -326,7 +327,10 @@ class ThreadedTests(IntegrationTestCase):
     @pytest.mark.full
     def test_synchronous_and_asyncio_programs_share_the_store(self) -> None:
         async def follow(seed: str) -> list[KeyChange]:
-            async with Cluster(seeds=[seed]) as cluster, asyncio.timeout(WAIT_TIMEOUT):
+            async with (
+                AsyncCluster(seeds=[seed]) as cluster,
+                asyncio.timeout(WAIT_TIMEOUT),
+            ):
                 store = await cluster.kv(require=["question"])
                 watch = store.watch("question")
                 changes = [await anext(watch)]
@@ -337,7 +341,7 @@ class ThreadedTests(IntegrationTestCase):
                 return [*changes, await anext(watch)]
 
         with Cluster() as cluster:
-            store = cluster.kv().result()
+            store = cluster.kv()
             answers: Queue[KeyChange] = Queue()
             store.subscribe(answers.put, "answer")
             store.put("question", b"?")

@@ -1,4 +1,4 @@
-"""Tests for ``Cluster`` in synchronous and asyncio programs, and after forks."""
+"""Tests for ``Cluster`` and ``AsyncCluster``, and for their use after forks."""
 
 import asyncio
 import logging
@@ -18,7 +18,7 @@ import pytest
 from packaging.version import Version
 from twisted.logger import LogEvent, globalLogPublisher
 
-from gossipchat import Change, ChangeKind, Cluster, IncomingQuery
+from gossipchat import AsyncCluster, Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import JoinTimeoutError, RefusedError, UsageError
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 from twisted import __version__ as twisted_version
@@ -31,7 +31,7 @@ IGNORE_SPARE_DESCRIPTOR = "ignore:unclosed file <_io.TextIOWrapper name='/dev/nu
 WELL_BEHAVED_PROGRAM = """
 import asyncio, signal, sys
 from twisted.python import threadable
-from gossipchat import ChangeKind, Cluster, IncomingQuery
+from gossipchat import AsyncCluster, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import UsageError
 
 async def upper(query: IncomingQuery) -> bytes:
@@ -39,9 +39,9 @@ async def upper(query: IncomingQuery) -> bytes:
     return query.payload.upper()
 
 async def main() -> None:
-    async with Cluster(name="alice") as alice:
+    async with AsyncCluster(name="alice") as alice:
         changes = alice.changes()
-        bob = Cluster(seeds=[str(alice.address)], name="bob")
+        bob = AsyncCluster(seeds=[str(alice.address)], name="bob")
         await bob.start()
         await asyncio.wait_for(bob.joined(), 60)
 
@@ -55,7 +55,7 @@ async def main() -> None:
         except TimeoutError:
             print("still running")
 
-        conflicting = Cluster(listen=str(alice.address))
+        conflicting = AsyncCluster(listen=str(alice.address))
         try:
             await conflicting.start()
         except UsageError:
@@ -82,13 +82,13 @@ with Cluster():
 
 PROGRAM_THAT_EXITS_WITHOUT_LEAVING = """
 import asyncio
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 
 async def main():
-    first = Cluster(name="first")
+    first = AsyncCluster(name="first")
     await first.start()
     for _ in range(5):
-        other = Cluster(seeds=[str(first.address)])
+        other = AsyncCluster(seeds=[str(first.address)])
         await other.start()
         await other.joined()
     first.answer("slow", lambda query: asyncio.sleep(3600))
@@ -100,7 +100,7 @@ asyncio.run(main())
 
 PROGRAM_THAT_JOINS_AND_EXITS = """
 import sys
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 
 cluster = Cluster(seeds=[sys.argv[1]], name="bob", data=sys.argv[2], broadcasts=True)
 cluster.start()
@@ -110,7 +110,7 @@ cluster.broadcast(b"hello")
 
 PROGRAM_THAT_FORKS = """
 import os, sys
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 from gossipchat.base.errors import ForkedError
 
 cluster = Cluster(seeds=[sys.argv[1]], name="parent", data=sys.argv[2]).start()
@@ -140,7 +140,7 @@ sys.stdin.read()
 
 PROGRAM_WITH_A_FORKED_WORKER = """
 import multiprocessing, sys, threading
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 
 def finish(cluster):
     threading.main_thread().join()
@@ -159,7 +159,7 @@ sys.exit(worker.exitcode)
 
 PROGRAM_THAT_IS_INTERRUPTED = """
 import faulthandler, itertools, sys
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 
 def interrupt(step):
     # Like a signal handler, a profile function runs in the middle of other code.
@@ -273,12 +273,12 @@ class BlockingTests(ThreadedTestCase):
         with self.raises(RefusedError, "only dead members"):
             alice.forget("bob")
         with self.raises(UsageError, "in use"):
-            Cluster(str(alice.address)).start()
+            Cluster(listen=str(alice.address)).start()
 
         bob.leave()
         self.assertIs(next(changes).kind, ChangeKind.LEFT)
         self.assertTrue(all(alice.owns(job) for job in jobs))
-        self.assertIsNone(bob.gone().result())
+        self.assertIsNone(bob.gone())
         self.assertEqual({bob.owner(job) for job in jobs}, {alice.name})
         self.assertFalse(any(bob.owns(job) for job in jobs))
         alice.leave()
@@ -297,14 +297,14 @@ class BlockingTests(ThreadedTestCase):
             release.wait()
 
         def count_members(query: IncomingQuery) -> None:
-            queries.put(alice.status().result().members["alive"])
+            queries.put(alice.status().members["alive"])
 
         alice.subscribe(block)
         alice.answer("count", count_members)
         bob = self.start("bob", alice)
         self.assertTrue(is_blocked.wait(WAIT_TIMEOUT))
 
-        self.assertEqual(bob.join().result(), 1)
+        self.assertEqual(bob.join(), 1)
         alice.query("count", timeout=0.5)
         self.assertEqual(queries.get(timeout=WAIT_TIMEOUT), 2)
 
@@ -318,7 +318,7 @@ class BlockingTests(ThreadedTestCase):
         ]:
             port = unused_port()
             with Cluster(
-                f"{listen}:{port}",
+                listen=f"{listen}:{port}",
                 seeds=[f"{seed}:{port}"],
                 advertise="192.0.2.1:7946",
                 open=True,
@@ -331,7 +331,7 @@ class BlockingTests(ThreadedTestCase):
         own = unused_port()
         other = unused_port()
         seeds = [f"localhost:{own}", f"127.0.0.1:{other}"]
-        with Cluster(f"127.0.0.1:{own}", seeds) as cluster:
+        with Cluster(listen=f"127.0.0.1:{own}", seeds=seeds) as cluster:
             with self.raises(JoinTimeoutError, f"after 0.5 s: .*127.0.0.1:{other}"):
                 cluster.joined(timeout=0.5)
 
@@ -465,7 +465,7 @@ class BlockingTests(ThreadedTestCase):
             host, port = parent.stdout.readline().strip().split(":")
             self.assertIs(next_change(changes, "child"), ChangeKind.JOINED)
             self.assertIs(next_change(changes, "child"), ChangeKind.LEFT)
-            self.assertEqual(alice.join(f"{host}:{port}").result(), 1)
+            self.assertEqual(alice.join(f"{host}:{port}"), 1)
 
             parent.kill()
             parent.wait()
@@ -489,7 +489,7 @@ class JoiningTests(ThreadedTestCase):
     def test_member_without_other_seeds_owns_every_key_once_started(self) -> None:
         address = f"127.0.0.1:{unused_port()}"
         for seeds in ([], [address]):
-            with Cluster(address, seeds) as cluster:
+            with Cluster(listen=address, seeds=seeds) as cluster:
                 self.assertTrue(cluster.owns("job"))
 
     @pytest.mark.full
@@ -508,7 +508,7 @@ class JoiningTests(ThreadedTestCase):
                 worker.query("load")
             while "owns nothing" not in records.get(timeout=WAIT_TIMEOUT).getMessage():
                 pass
-            self.assertFalse(worker.status().result().healthy)
+            self.assertFalse(worker.status().healthy)
 
             self.start("seed", listen=seed)
             self.assertTrue(owned_at_change.get(timeout=WAIT_TIMEOUT))
@@ -530,8 +530,10 @@ class JoiningTests(ThreadedTestCase):
         first = f"127.0.0.1:{unused_port()}"
         second = f"127.0.0.1:{unused_port()}"
         with (
-            Cluster(first, [first, str(stranger.address)]) as refused,
-            Cluster(second, [second, f"127.0.0.1:{unused_port()}"], data=data) as alone,
+            Cluster(listen=first, seeds=[first, str(stranger.address)]) as refused,
+            Cluster(
+                listen=second, seeds=[second, f"127.0.0.1:{unused_port()}"], data=data
+            ) as alone,
         ):
             changes = watch(alone)
 
@@ -539,7 +541,7 @@ class JoiningTests(ThreadedTestCase):
 
             self.assertTrue(alone.owns("job"))
             self.assertFalse(refused.owns("job"))
-            status = alone.status().result()
+            status = alone.status()
             self.assertFalse(status.healthy)
             self.assertIn("owns every key", " ".join(w.text for w in status.warnings))
 
@@ -555,13 +557,73 @@ class JoiningTests(ThreadedTestCase):
 
 
 class AsyncioTests(ThreadedTestCase):
+    def test_cluster_behaves_the_same_inside_an_event_loop(self) -> None:
+        """With several workers, uvicorn imports an application inside its loop."""
+
+        async def use_inside_loop() -> None:
+            cluster = self.start("alice")
+            threads: Queue[threading.Thread] = Queue()
+            cluster.subscribe_events(lambda _: threads.put(threading.current_thread()))
+            events = cluster.events()
+            store = cluster.kv()
+            store.put("report", b"ready")
+            self.assertEqual(store.get("report"), b"ready")
+            self.assertEqual(cluster.event("deploy").name, "deploy")
+            # This blocks the loop, so the callback cannot be running on it.
+            threads.get(timeout=WAIT_TIMEOUT)
+            self.assertEqual((await anext(events)).name, "deploy")
+
+        asyncio.run(use_inside_loop())
+
+    def test_cluster_refuses_a_coroutine_handler(self) -> None:
+        handler: Any = asyncio.sleep
+        with self.raises(UsageError, "handler is a coroutine function"):
+            Cluster().answer("load", handler)
+
+    def test_callbacks_run_on_the_loop_that_started_the_member(self) -> None:
+        """They are registered before any loop exists, as at the top of a module."""
+        cluster = AsyncCluster()
+        loops: asyncio.Queue[asyncio.AbstractEventLoop] = asyncio.Queue()
+
+        def note_loop(_: object) -> None:
+            loops.put_nowait(asyncio.get_running_loop())
+
+        cluster.subscribe_events(note_loop)
+        cluster.answer("load", note_loop)
+
+        async def trigger_callbacks() -> None:
+            async with cluster, asyncio.timeout(WAIT_TIMEOUT):
+                store = await cluster.kv()
+                await asyncio.to_thread(store.subscribe, note_loop)
+                await store.put("key", b"value")
+                await cluster.event("deploy")
+                await cluster.query("load", timeout=0.01)
+                for _ in range(3):
+                    self.assertIs(await loops.get(), asyncio.get_running_loop())
+
+        asyncio.run(trigger_callbacks())
+        with self.raises(UsageError, "no callback would run"):
+            cluster.subscribe(note_loop)
+
+    def test_canceling_start_does_not_stop_the_member(self) -> None:
+        async def cancel_start() -> None:
+            cluster = AsyncCluster(listen="localhost:0")
+            starting = asyncio.create_task(cluster.start())
+            await asyncio.sleep(0)  # Let the call begin.
+            starting.cancel()
+            await cluster.joined()
+            await cluster.leave()
+            self.assertIsNone(await cluster.gone())
+
+        asyncio.run(cancel_start())
+
     def test_canceling_a_wait_loses_no_events_and_does_not_stop_the_member(
         self,
     ) -> None:
         async def cancel_and_continue() -> None:
             threads: asyncio.Queue[threading.Thread] = asyncio.Queue()
             seed = f"127.0.0.1:{port}"
-            async with Cluster(seeds=[seed], name="alice") as alice:
+            async with AsyncCluster(seeds=[seed], name="alice") as alice:
                 events = alice.events()
                 alice.subscribe_events(
                     lambda event: threads.put_nowait(threading.current_thread())
@@ -570,13 +632,15 @@ class AsyncioTests(ThreadedTestCase):
                     with self.assertRaises(TimeoutError):
                         await asyncio.wait_for(waiting, 0.01)
 
-                self.addCleanup(Cluster(seed).start().abort)
+                self.addCleanup(Cluster(listen=seed).start().abort)
                 await alice.joined()
                 await alice.event("deploy")
                 self.assertEqual((await anext(events)).name, "deploy")
                 self.assertIs(await threads.get(), threading.current_thread())
 
-                asyncio.ensure_future(alice.leave()).cancel()
+                leaving = asyncio.create_task(alice.leave())
+                await asyncio.sleep(0)  # Let the call begin.
+                leaving.cancel()
                 self.assertIsNone(await alice.gone())
                 with self.raises(UsageError, "has stopped"):
                     await alice.event("deploy")

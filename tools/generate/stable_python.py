@@ -21,15 +21,15 @@ INTERNAL_PARAMETERS = ("allow_new_identity", "is_expected", "unordered")
 """The keyword arguments of the Python client that only our own commands pass."""
 
 PROVISIONAL_NAMES = (
+    "gossipchat.AsyncCluster.kv",
+    "gossipchat.AsyncKeyValueStore",
     "gossipchat.Cluster.kv",
     "gossipchat.KeyChange",
     "gossipchat.KeyValueStore",
     "gossipchat.TwistedCluster.kv",
+    "gossipchat.TwistedKeyValueStore",
 )
 """The exports and methods that a 1.x release may still change. See stability.md."""
-
-DOCUMENTED_NAMES = {"Watchers": "Subscription", "PagedSource": "Subscription"}
-"""What the program gets from a method that is declared to return an internal type."""
 
 
 def python_lines() -> Iterator[str]:
@@ -102,6 +102,7 @@ def _class(path: str, cls: type) -> Iterator[str]:
             yield from _function(f"{path}.{name}", function)
     if cls in (
         gossipchat.Cluster,
+        gossipchat.AsyncCluster,
         gossipchat.TwistedCluster,
         gossipchat.ClusterService,
     ):
@@ -144,12 +145,7 @@ def _function(path: str, function: Callable[..., Any]) -> Iterator[str]:
 def _result_of(function: Callable[..., Any]) -> str:
     original = inspect.unwrap(function)
     result = _name_of(get_type_hints(original)["return"])
-    # Whether an operation is written as a coroutine makes no difference to its caller.
-    if inspect.iscoroutinefunction(original):
-        return f"outcome of {result}"
-    if result.startswith(("Deferred[", "Outcome[")):
-        return f"outcome of {result.partition('[')[2].removesuffix(']')}"
-    return result
+    return f"coroutine of {result}" if inspect.iscoroutinefunction(original) else result
 
 
 def _name_of(hint: Any) -> str:
@@ -167,5 +163,7 @@ def _name_of(hint: Any) -> str:
         return "..."
     if hint in (None, NoneType):
         return "None"
+    if isinstance(hint, str):  # This is one of a Literal's choices.
+        return repr(hint)
     name: str = hint.__name__
-    return DOCUMENTED_NAMES.get(name, name)
+    return name

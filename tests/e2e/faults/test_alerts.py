@@ -342,7 +342,7 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
 LIBRARY_SCRIPT = """
 import asyncio, gossipchat
 async def main():
-    async with gossipchat.Cluster(broadcasts={chat}, data="program") as cluster:
+    async with gossipchat.AsyncCluster(broadcasts={chat}, data="program") as cluster:
         print(await cluster.metrics(), end="")
 asyncio.run(main())
 """

@@ -24,7 +24,7 @@ import os, signal, sys
 from gossipchat import Cluster
 
 data_dir, seed, *others = sys.argv[1:]
-store = Cluster(seeds=[seed], data=data_dir).start().kv().result()
+store = Cluster(seeds=[seed], data=data_dir).start().kv()
 store.put("flag", b"on")
 store.flush()
 for pid in (*others, os.getpid()):

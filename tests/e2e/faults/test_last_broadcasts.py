@@ -16,7 +16,7 @@ TIMEOUT = 180.0
 
 PRELUDE = f"""
 import asyncio, os, sys
-from gossipchat import Cluster, WaitTimeoutError
+from gossipchat import AsyncCluster, Cluster, WaitTimeoutError
 
 options = dict(listen="0.0.0.0:7946", keyring=[{CLUSTER_KEY!r}], broadcasts=True)
 """
@@ -32,7 +32,7 @@ JOB = """
 seed, count, size, ending = sys.argv[1], *map(int, sys.argv[2:4]), sys.argv[4]
 
 async def main():
-    async with Cluster(seeds=[seed], name="job", data="job", **options) as cluster:
+    async with AsyncCluster(seeds=[seed], name="job", data="job", **options) as cluster:
         await cluster.joined(timeout=None)
         print("relayed:", (await cluster.status()).relayed)
         for start in range(0, count, 1000):
@@ -64,7 +64,7 @@ with Cluster(name="job", data="job", **options) as cluster:
 NEWCOMER = """
 name, seed = sys.argv[1:]
 with Cluster(seeds=[seed], name=name, data=name, **options) as cluster:
-    position = cluster.caught_up(timeout=None).result()
+    position = cluster.caught_up(timeout=None)
     count = 0
     for count, message in enumerate(cluster.broadcasts(since=0) if position else (), 1):
         if message.position >= position:

@@ -1,6 +1,5 @@
 """Read live streams after a partition, after crashes and on a node that is new."""
 
-import asyncio
 import re
 import signal
 import subprocess
@@ -48,12 +47,14 @@ from gossipchat import Cluster
 seed, listen, *options = sys.argv[1:]
 position_file = Path("position")
 since = int(position_file.read_text()) if position_file.exists() else 0
-cluster = Cluster(listen, [seed], name="worker", broadcasts=True, data="worker")
+cluster = Cluster(
+    listen=listen, seeds=[seed], name="worker", broadcasts=True, data="worker"
+)
 messages = cluster.broadcasts(since=since)
 
 with cluster, open("handled", "a") as handled:
     while "--crash-while-fetching" in options:
-        if cluster.status().result().entries > 20:
+        if cluster.status().entries > 20:
             os.kill(os.getpid(), signal.SIGKILL)
     for message in messages:
         time.sleep(0.002)  # This stands for the work.
@@ -183,15 +184,17 @@ def test_worker_that_is_killed_repeatedly_handles_every_broadcast_in_order(
     def wait_until_handled(number: int) -> None:
         lab.wait_for(lambda: number in handled(), f"{number} is handled", TIMEOUT)
 
-    with Cluster(f"{lab.host}:0", broadcasts=True, data=lab.home / "sender") as sender:
-        asyncio.run(_broadcast(sender, range(history_count)))
+    with Cluster(
+        listen=f"{lab.host}:0", broadcasts=True, data=lab.home / "sender"
+    ) as sender:
+        _broadcast(sender, range(history_count))
         worker = _start_worker(lab, sender, "--crash-while-fetching")
         assert worker.wait(TIMEOUT) == -signal.SIGKILL
 
         for numbers in news:
             worker = _start_worker(lab, sender)
             first_unhandled = max(handled(), default=-1) + 1
-            asyncio.run(_broadcast(sender, numbers))
+            _broadcast(sender, numbers)
             wait_until_handled(rng.randint(first_unhandled, numbers[-1]))
             worker.kill()
             worker.wait()
@@ -207,11 +210,11 @@ def _alerts_in(output: str) -> list[tuple[str, str]]:
     return re.findall(r"(FIRING|RESOLVED) (host\d+)", output)
 
 
-async def _broadcast(sender: Cluster, numbers: Iterable[int]) -> None:
+def _broadcast(sender: Cluster, numbers: Iterable[int]) -> None:
     # The padding makes the history too large to arrive in one step.
     payloads = (str(number).encode().ljust(8000) for number in numbers)
     for group in batched(payloads, 20):
-        await asyncio.gather(*map(sender.broadcast, group))
+        sender.broadcast_many(group)
 
 
 def _start_worker(lab: Lab, seed: Cluster, *options: str) -> subprocess.Popen[bytes]:

@@ -19,7 +19,7 @@ TIMEOUT = 120.0
 
 SENDER = """
 import asyncio, itertools, sys
-from gossipchat import Cluster
+from gossipchat import AsyncCluster
 
 seed, data, run = sys.argv[1:]
 numbers = iter(range(200_000))
@@ -33,12 +33,13 @@ async def send(count):
             print("acknowledged", int(payloads[-1]))
 
 async def main():
-    await asyncio.gather(send(300), *(send(1) for _ in range(300)))
+    async with cluster:
+        await cluster.joined(timeout=None)
+        await asyncio.gather(send(300), *(send(1) for _ in range(300)))
+        await cluster.gone()
 
-with Cluster(seeds=[seed], name="sender", data=data, broadcasts=True) as cluster:
-    cluster.joined(timeout=None)
-    asyncio.run(main())
-    cluster.gone()
+cluster = AsyncCluster(seeds=[seed], name="sender", data=data, broadcasts=True)
+asyncio.run(main())
 """
 
 READER = """
@@ -68,7 +69,7 @@ def numbered(start: int, stop: int) -> list[bytes]:
 
 def stored(cluster: Cluster) -> list[tuple[str, int]]:
     """Catch up, and return the topic and the number of every broadcast."""
-    last = cluster.caught_up(TIMEOUT).result()
+    last = cluster.caught_up(TIMEOUT)
     result = []
     for message in cluster.broadcasts(since=0):
         result.append((message.topic, int(message.payload)))
@@ -171,15 +172,15 @@ def test_restored_sender_repeats_nothing_and_refuses_its_lost_positions(
     with member(lab.home / "receiver") as receiver:
         with member(data, receiver) as sender:
             sender.joined(TIMEOUT)
-            ids = sender.broadcast_many(numbered(0, 3000)).result()
+            ids = sender.broadcast_many(numbered(0, 3000))
         shutil.copytree(data, lab.home / "backup")
         with member(data, receiver) as sender:
-            ids += sender.broadcast_many(numbered(3000, 6000)).result()
+            ids += sender.broadcast_many(numbered(3000, 6000))
             sender.flush(TIMEOUT)
             lost = next(islice(sender.broadcasts(since=0), 3010, None)).position
 
         with member(lab.home / "backup", receiver) as restored:
-            ids += restored.broadcast_many(numbered(6000, 9000)).result()
+            ids += restored.broadcast_many(numbered(6000, 9000))
             restored.flush(TIMEOUT)
             received = stored(receiver)
 
@@ -207,7 +208,7 @@ def test_retention_under_load_skips_nothing_without_an_error(lab: Lab) -> None:
         last = int(next(messages).payload)
         sender.broadcast_many(numbered(100, 60_000))
         sender.flush(TIMEOUT)
-        lab.wait_for(lambda: reader.status().result().entries < 300)
+        lab.wait_for(lambda: reader.status().entries < 300)
 
         gaps = 0
         was_told = False

@@ -19,7 +19,7 @@ from gossipchat import Cluster
 
 name, seed = sys.argv[1:]
 with Cluster(seeds=[seed], name=name) as cluster:
-    store = cluster.kv(timeout=60, require=["color"]).result()
+    store = cluster.kv(timeout=60, require=["color"])
     cluster.answer("color", lambda query: store.get("color"))
     print("ready", flush=True)
     sys.stdin.read()
@@ -48,14 +48,14 @@ def wait_for_status(name, status):
 
 with Cluster(name="anna", data="anna") as cluster:
     changes = cluster.changes()
-    cluster.kv().result().put("color", b"green")
+    cluster.kv().put("color", b"green")
     with start_worker("bert"), start_worker("cleo") as cleo:
-        replies = cluster.query("color", timeout=60, names=["bert", "cleo"]).result()
+        replies = cluster.query("color", timeout=60, names=["bert", "cleo"])
         print(*(reply.payload.decode() for reply in replies if reply.payload))
         cleo.kill()
         wait_for_status("cleo", "dead")
-        print(cluster.status().result().name)
-        assert "gossipchat_" in cluster.metrics().result()
+        print(cluster.status().name)
+        assert "gossipchat_" in cluster.metrics()
 """
 
 

@@ -9,7 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat import Cluster, KeyValueStore, WaitTimeoutError
+from gossipchat import (
+    AsyncCluster,
+    AsyncKeyValueStore,
+    Cluster,
+    KeyValueStore,
+    WaitTimeoutError,
+)
 from testbed.lab import Lab
 from testbed.lab.lab_process import Program
 
@@ -19,14 +25,14 @@ DOCS = Path(__file__).parents[3] / "docs"
 EXAMPLES = DOCS / "examples"
 
 feature_flags = runpy.run_path(str(EXAMPLES / "feature_flags.py"))
-load_flags = feature_flags["load_flags"]
+REQUIRED_KEYS = feature_flags["REQUIRED_KEYS"]
 is_enabled = feature_flags["is_enabled"]
 
 PERIOD = 0.05
 
 SCHEDULER = f"""
 import runpy, sys
-from gossipchat import Cluster, leave_on_sigterm
+from gossipchat import AsyncCluster, Cluster, leave_on_sigterm
 
 path, name, seed = sys.argv[1:]
 example = runpy.run_path(path)
@@ -54,13 +60,13 @@ def test_how_to_shows_the_example_as_it_is(page: str, example: str) -> None:
 
 def set_flags(cluster: Cluster) -> KeyValueStore:
     """Set each flag to the opposite of its safe state."""
-    store = cluster.kv().result()
+    store = cluster.kv()
     store.put("flags/checkout", b"on")
     store.put("flags/read-only", b"off")
     return store
 
 
-def read_flags(store: KeyValueStore) -> tuple[bool, bool]:
+def read_flags(store: KeyValueStore | AsyncKeyValueStore) -> tuple[bool, bool]:
     return (is_enabled(store, "checkout"), is_enabled(store, "read-only"))
 
 
@@ -86,22 +92,25 @@ def test_two_empty_workers_wait_for_the_member_that_has_the_flags(lab: Lab) -> N
 
     with Cluster() as first, Cluster(seeds=[str(first.address)]) as second:
         for worker in (second, first):
-            assert worker.kv().result().items() == []
+            assert worker.kv().items() == []
             with pytest.raises(WaitTimeoutError, match="lacks required keys"):
-                load_flags(worker, timeout=0.1)
+                worker.kv(timeout=0.1, require=REQUIRED_KEYS)
 
         with Cluster(seeds=[str(first.address)], name="holder", data=data):
             for worker in (first, second):
-                assert read_flags(load_flags(worker).result()) == (True, False)
+                assert read_flags(worker.kv(None, require=REQUIRED_KEYS)) == (
+                    True,
+                    False,
+                )
 
 
 def test_flags_load_and_change_under_asyncio() -> None:
     async def serve(seed: str, admin_store: KeyValueStore) -> None:
-        async with Cluster(seeds=[seed]) as worker:
-            store = await load_flags(worker)
+        async with AsyncCluster(seeds=[seed]) as worker:
+            store = await worker.kv(require=REQUIRED_KEYS)
             assert read_flags(store) == (True, False)
 
-            await admin_store.put("flags/checkout", b"off")
+            await asyncio.to_thread(admin_store.put, "flags/checkout", b"off")
             async for change in store.watch("flags/checkout"):
                 if change.value == b"off":
                     break
@@ -120,7 +129,7 @@ def test_malformed_or_deleted_flag_is_logged_and_takes_its_safe_state(
         admin_store.put("flags/read-only", b"\xff[")
         admin_store.flush()
 
-        store = load_flags(worker).result()
+        store = worker.kv(None, require=REQUIRED_KEYS)
         assert read_flags(store) == (True, True)
         assert "flags/read-only is b'\\xff['" in caplog.text
 
@@ -134,7 +143,7 @@ def test_malformed_or_deleted_flag_is_logged_and_takes_its_safe_state(
 
 def test_user_is_online_until_the_last_of_their_members_has_gone(lab: Lab) -> None:
     with Cluster() as seed:
-        store = seed.kv().result()
+        store = seed.kv()
         store.put("online/ben/laptop", b"", owned=True)
         store.put("online/ben/phone", b"", owned=True)
         command = (str(EXAMPLES / "presence.py"), "anna", str(seed.address))
@@ -164,7 +173,7 @@ def run_scheduler(lab: Lab, name: str, seed: Cluster) -> tuple[Program, list[int
     worker.launch()
     lab.wait_for(lambda: worker.log_lines(r"^\d+$"))
     now = int(time.time() / PERIOD)
-    store = seed.kv().result()
+    store = seed.kv()
     lab.wait_for(lambda: worker.log_lines(f"^{now + 1}$"))
     lab.wait_for(lambda: store.get("last-run/report", b"").isdigit())
     worker.stop()
@@ -175,7 +184,7 @@ def test_scheduler_makes_up_for_the_runs_that_a_stopped_worker_missed(lab: Lab) 
     """Between the two workers, no member runs the job."""
     with Cluster(name="seed") as seed:
         _, first_runs = run_scheduler(lab, "first", seed)
-        recorded = int(seed.kv().result().get("last-run/report", b""))
+        recorded = int(seed.kv().get("last-run/report", b""))
         _, second_runs = run_scheduler(lab, "second", seed)
 
     assert second_runs[0] > recorded
@@ -185,7 +194,7 @@ def test_scheduler_makes_up_for_the_runs_that_a_stopped_worker_missed(lab: Lab) 
 
 def test_scheduler_logs_and_replaces_a_malformed_record(lab: Lab) -> None:
     with Cluster(name="seed") as seed:
-        seed.kv().result().put("last-run/report", b"\xffyesterday")
+        seed.kv().put("last-run/report", b"\xffyesterday")
         worker, runs = run_scheduler(lab, "worker", seed)
 
     assert len(worker.log_lines("but must be a number")) == 1

@@ -146,7 +146,7 @@ class Site:
 def site(lab: Lab) -> Iterator[Site]:
     for example in EXAMPLES.glob("*.py"):
         shutil.copy(example, lab.home)
-    with Cluster(f"{lab.host}:0", name="seed") as seed:
+    with Cluster(listen=f"{lab.host}:0", name="seed") as seed:
         site = Site(lab, seed)
         yield site
         if site.server_pid is not None:
@@ -195,7 +195,7 @@ def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
 
     with slow_requests(site):
         lab.wait_for(
-            lambda: set(site.seed.reachability().result().acked) >= set(workers),
+            lambda: set(site.seed.reachability().acked) >= set(workers),
             "the busy workers respond",
             TIMEOUT,
         )
@@ -252,7 +252,7 @@ def test_recipe_keeps_serving_while_its_seeds_are_down_and_workers_are_recycled(
     log = lab.home / "server.log"
     lab.wait_for(lambda: "owns nothing" in log.read_text(), "a warning", TIMEOUT)
 
-    with Cluster(f"{lab.host}:{SPARE_SEED_PORT}", name="spare") as spare:
+    with Cluster(listen=f"{lab.host}:{SPARE_SEED_PORT}", name="spare") as spare:
         site.seed = spare
         spare.subscribe(site.changes.append)
         site.shut_down(site.wait_for_agreement(2))
@@ -263,8 +263,10 @@ def test_frozen_program_is_told_that_it_was_declared_dead(lab: Lab) -> None:
     options: dict[str, Any] = {"profile": "local", "overrides": impatient}
     log = lab.home / "frozen.log"
     with (
-        Cluster(f"{lab.host}:0", **options) as seed,
-        Cluster(f"{lab.host}:0", [str(seed.address)], **options) as witness,
+        Cluster(listen=f"{lab.host}:0", **options) as seed,
+        Cluster(
+            listen=f"{lab.host}:0", seeds=[str(seed.address)], **options
+        ) as witness,
         log.open("wb") as output,
     ):
         script = PROGRAM_THAT_WAITS_TO_BE_DECLARED_DEAD

@@ -60,7 +60,7 @@ def test_python_example_owns_its_job_and_leaves_its_value_behind(lab: Lab) -> No
 
     assert (result.stdout, result.stderr) == ("b'ready'\nTrue\nb'idle'\n", "")
     with Cluster(seeds=[node.address]) as newcomer:
-        store = newcomer.kv().result()
+        store = newcomer.kv()
         assert store.get("report") == b"ready"
         lab.wait_for(lambda: store.items() == [("report", b"ready")])
 

@@ -81,8 +81,8 @@ class Shop:
 
     @contextmanager
     def seed(self) -> Iterator[Cluster]:
-        with Cluster(self._seed_address, data=self.lab.home / "seed") as seed:
-            store = seed.kv(stale=True).result()
+        with Cluster(listen=self._seed_address, data=self.lab.home / "seed") as seed:
+            store = seed.kv(stale=True)
             store.put("flags/checkout", b"on")
             store.put("flags/read-only", b"off")
             yield seed

@@ -3,23 +3,23 @@
 import asyncio
 import json
 import sys
+from typing import Any
 
-from gossipchat import Cluster
+from gossipchat import AsyncCluster, Cluster
 
 seed, key = sys.argv[1:]
 
 
-def create(name: str) -> Cluster:
-    return Cluster(listen="0.0.0.0:0", seeds=[seed], name=name, keyring=[key])
+options: dict[str, Any] = {"listen": "0.0.0.0:0", "seeds": [seed], "keyring": [key]}
 
 
 async def join_from_asyncio() -> list[str]:
-    async with create("asyncio") as cluster:
+    async with AsyncCluster(name="asyncio", **options) as cluster:
         await cluster.joined()
         return [member.name for member in cluster.members()]
 
 
-with create("blocking") as blocking:
+with Cluster(name="blocking", **options) as blocking:
     blocking.joined()
     print(json.dumps([member.name for member in blocking.members()]))
     print(json.dumps(asyncio.run(join_from_asyncio())))

@@ -14,7 +14,7 @@ from twisted.logger import capturedLogs, formatEvent
 import gossipchat
 from gossipchat import SlowConsumerError, TwistedCluster, UsageError
 from gossipchat.base.types import NodeName
-from gossipchat.library import Cluster, IncomingQuery, owner_of
+from gossipchat.library import AsyncCluster, Cluster, IncomingQuery, owner_of
 from gossipchat.library.queries import (
     MAX_CONCURRENT_QUERIES,
     HandlerRunner,
@@ -43,7 +43,7 @@ def _our_types_in(hint: object) -> set[object]:
     return {hint} if is_ours else set()
 
 
-@pytest.mark.parametrize("cluster_type", [Cluster, TwistedCluster])
+@pytest.mark.parametrize("cluster_type", [Cluster, AsyncCluster, TwistedCluster])
 def test_package_exports_every_type_that_a_public_method_returns(
     cluster_type: type,
 ) -> None:
@@ -60,9 +60,9 @@ def test_package_exports_every_type_that_a_public_method_returns(
     assert returned <= exported
 
 
-def test_name_and_topic_must_be_passed_by_keyword() -> None:
+def test_options_and_topic_must_be_passed_by_keyword() -> None:
     with pytest.raises(TypeError, match="positional"):
-        Cluster("127.0.0.1:0", [], "alice")  # type: ignore[call-arg]
+        Cluster("127.0.0.1:0")  # type: ignore[call-arg]
     with pytest.raises(TypeError, match="positional"):
         Cluster().broadcast(b"payload", "topic")  # type: ignore[call-arg]
 
@@ -76,6 +76,7 @@ def test_name_and_topic_must_be_passed_by_keyword() -> None:
         ({"listen": "127.0.0.1:"}, "HOST:PORT"),
         ({"listen": "0.0.0.0:0"}, "no cluster key"),
         ({"listen": "a:" + "9" * 5000}, "65535"),
+        ({"profile": "lna"}, "profile is 'lna', but must be .*'lan'"),
         ({"keyring": ["short"]}, "base64"),
         # The message gives only the type, because the key must not end up in a log.
         ({"keyring": "AAECAwQFBgcICQoLDA0ODw=="}, "keyring is str, but"),
@@ -225,7 +226,7 @@ def test_callback_that_falls_behind_misses_items_and_then_recovers() -> None:
     received: list[int] = []
 
     async def overflow_and_continue() -> None:
-        queue = CallbackQueue(received.append, asyncio.get_running_loop())
+        queue = CallbackQueue(received.append, asyncio.get_running_loop)
         for number in range(MAX_UNREAD + 5):
             queue.put(number)
         await asyncio.sleep(0)
@@ -287,7 +288,7 @@ def test_failing_query_handler_is_logged_every_time(
 
 
 def test_query_finishes_if_its_handler_exits_the_thread() -> None:
-    runner = HandlerRunner(lambda query: sys.exit(), loop=None)
+    runner = HandlerRunner(lambda query: sys.exit(), get_loop=lambda: None)
 
     response = runner.submit(IncomingQuery("ping", b"", NodeName("bob")))
 
@@ -335,8 +336,37 @@ def test_stuck_query_handler_does_not_starve_the_other_handlers() -> None:
     ]
 
 
-def test_both_kinds_of_cluster_have_the_same_public_names() -> None:
-    def public_names(cls: type) -> set[str]:
-        return {name for name in dir(cls) if not name.startswith("_")}
+@pytest.mark.parametrize(
+    "classes",
+    [
+        (Cluster, AsyncCluster, TwistedCluster),
+        (
+            gossipchat.KeyValueStore,
+            gossipchat.AsyncKeyValueStore,
+            gossipchat.TwistedKeyValueStore,
+        ),
+    ],
+    ids=["cluster", "store"],
+)
+def test_the_three_classes_differ_only_in_how_they_wait(
+    classes: tuple[type, ...],
+) -> None:
+    def methods(cls: type) -> dict[str, Any]:
+        members = inspect.getmembers(cls, inspect.isfunction)
+        return {name: each for name, each in members if not name.startswith("_")}
 
-    assert public_names(Cluster) == public_names(TwistedCluster)
+    def parameters(method: Any) -> list[inspect.Parameter]:
+        return list(inspect.signature(method).parameters.values())
+
+    blocking, awaited, twisted = map(methods, classes)
+
+    assert blocking.keys() == awaited.keys() == twisted.keys()
+    for name in blocking.keys() - {"start", "answer"}:
+        assert (
+            parameters(blocking[name])
+            == parameters(awaited[name])
+            == parameters(twisted[name])
+        )
+    for name, method in twisted.items():
+        waits = inspect.signature(method).return_annotation.startswith("Deferred[")
+        assert inspect.iscoroutinefunction(awaited[name]) == waits, name

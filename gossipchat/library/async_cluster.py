@@ -1,0 +1,303 @@
+"""A cluster member for asyncio programs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Literal, ParamSpec, Self, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.status import NodeStatus
+from gossipchat.gossip.membership.events import KeysResult, QueryReply, Reachability
+from gossipchat.library.argument_checks import (
+    checked_payloads,
+    public_api,
+)
+from gossipchat.library.broadcast_call import BroadcastCall
+from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.library.futures import LockFreeFuture, to_asyncio
+from gossipchat.library.key_value_store import BaseStore, load_store
+from gossipchat.library.operations import WAIT_TIMEOUT
+from gossipchat.library.queries import (
+    IncomingQuery,
+    Response,
+)
+from gossipchat.library.subscriptions import (
+    AsyncSubscription,
+    PagedSource,
+)
+from gossipchat.library.threaded_cluster import ThreadedCluster
+from gossipchat.member.async_utils import (
+    Unsubscribe,
+    Watchers,
+)
+from gossipchat.member.changes import Change, UserEvent
+from gossipchat.member.kv_watch import KeyChange
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class AsyncCluster(ThreadedCluster):
+    """
+    A cluster member that runs on its own thread, and whose calls are awaited.
+
+    It has the arguments and methods of ``Cluster``, which documents them in full. Those
+    that wait are coroutines. Canceling one ends the wait, and undoes nothing.
+
+    Used with ``async with``, the member starts on entry and leaves on exit. Otherwise
+    it leaves when the program exits. Callbacks and query handlers run on the event loop
+    that started the member.
+    """
+
+    # --- Lifecycle --------------------------------------------------------------------
+
+    async def start(self) -> Self:
+        """Start listening and begin to contact the seeds, and return this object."""
+        await asyncio.shield(self._wait_for(self._start_on_this_loop()))
+        return self
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._wait_for(self._start_on_this_loop())
+        except asyncio.CancelledError:
+            # The member may have started already, and ``__aexit__`` will not run.
+            self._thread.request_leave()
+            raise
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        if not self._thread.is_inherited:
+            await self.leave()
+
+    async def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """
+        Wait until this member has joined, so that ``members`` lists the other members.
+        """
+        await self._call(self._operations.joined, timeout)
+
+    async def gone(self) -> str | None:
+        """Wait until this member has stopped, and its threads have ended."""
+        return await self._call(self._operations.gone)
+
+    async def join(self, *seeds: str) -> int:
+        """Make one immediate attempt to join through the given seeds."""
+        return await self._call(self._operations.join, *seeds)
+
+    async def leave(self) -> None:
+        """
+        Leave the cluster gracefully and shut down. Other members see the status "left".
+        """
+        await self._wait_for(self._submit(self._operations.leave))
+
+    async def abort(self) -> None:
+        """Shut down without telling the cluster, so other members detect a failure."""
+        await self._wait_for(self._submit(self._operations.abort))
+
+    # --- Membership -------------------------------------------------------------------
+
+    async def status(self) -> NodeStatus:
+        """Return this member's health, including warnings and unreachable members."""
+        return await self._call(self._operations.status)
+
+    async def metrics(self) -> str:
+        """Return this member's metrics in the Prometheus text format."""
+        return await self._call(self._operations.metrics)
+
+    def changes(self) -> AsyncSubscription[Change]:
+        """Return an iterator over all membership changes from now on."""
+        return self._iterate(self._view.changes)
+
+    async def set_tags(
+        self, put: Mapping[str, str], drop: Sequence[str] = ()
+    ) -> dict[str, str]:
+        """Update this member's tags."""
+        return await self._call(self._operations.set_tags, put, drop)
+
+    async def forget(self, name: str) -> None:
+        """Remove a member that is dead or has left from every node's member list."""
+        await self._call(self._operations.forget, name)
+
+    async def rtt(self, name: str, other: str | None = None) -> float:
+        """Estimate the round-trip time in seconds between two members."""
+        return await self._call(self._operations.rtt, name, other)
+
+    async def reachability(self) -> Reachability:
+        """
+        Request an ack from every member, and report the live ones that do not reply.
+        """
+        return await self._call(self._operations.reachability)
+
+    async def keys(
+        self,
+        operation: Literal["list", "install", "use", "remove"],
+        key: bytes | None = None,
+    ) -> KeysResult:
+        """List or change the encryption keys of all members."""
+        return await self._call(self._operations.keys, operation, key)
+
+    # --- User events and queries ------------------------------------------------------
+
+    async def event(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        coalesce: bool = True,
+    ) -> UserEvent:
+        """
+        Gossip a Serf user event to the members that are online, including Serf agents.
+        """
+        return await self._call(self._operations.event, name, payload, coalesce)
+
+    def events(self) -> AsyncSubscription[UserEvent]:
+        """Return an iterator over all user events from now on."""
+        return self._iterate(self._events)
+
+    async def query(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        timeout: float | None = None,
+        *,
+        names: Sequence[str] = (),
+        tags: Mapping[str, str] | None = None,
+    ) -> list[QueryReply]:
+        """Send a Serf query to all members, and collect their acks and responses."""
+        return await self._call(
+            self._operations.query, name, payload, timeout, names=names, tags=tags
+        )
+
+    @public_api
+    def answer(
+        self,
+        name: str,
+        handler: Callable[[IncomingQuery], Response | Awaitable[Response]],
+    ) -> Unsubscribe:
+        """Register the handler for a query name. It may be a coroutine function."""
+        return self._answer(name, handler)
+
+    # --- The key-value store ----------------------------------------------------------
+
+    @public_api
+    async def kv(
+        self,
+        timeout: float | None = WAIT_TIMEOUT,
+        *,
+        require: Sequence[str] = (),
+        stale: bool = False,
+    ) -> AsyncKeyValueStore:
+        """Wait until the key-value store is loaded, and return it."""
+        service = await self._call(
+            load_store, self._lifecycle, timeout, require, stale=stale
+        )
+        return AsyncKeyValueStore(self, service)
+
+    # --- Broadcasts -------------------------------------------------------------------
+
+    @public_api
+    async def broadcast(
+        self, payload: bytes | bytearray | memoryview, *, topic: str = ""
+    ) -> BroadcastId:
+        """Send a durable message to every member that stores broadcasts."""
+        ids = await self._broadcast((bytes(payload),), topic)
+        return ids[0]
+
+    @public_api
+    async def broadcast_many(
+        self, payloads: Iterable[bytes | bytearray | memoryview], *, topic: str = ""
+    ) -> list[BroadcastId]:
+        """Send any number of broadcasts in order, much faster than a loop would."""
+        return await self._broadcast(checked_payloads(payloads), topic)
+
+    async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """
+        Wait until another member has stored every broadcast made before this call.
+        """
+        await self._call(self._operations.flush, timeout)
+
+    async def caught_up(self, timeout: float | None = WAIT_TIMEOUT) -> int:
+        """
+        Compare logs with the neighbors, and wait until this member has what they had.
+        """
+        return await self._call(self._operations.caught_up, timeout)
+
+    @public_api
+    def broadcasts(
+        self, since: int | None = None
+    ) -> AsyncSubscription[BroadcastMessage]:
+        """
+        Return an iterator over the broadcasts, including those that this member sends.
+        """
+        return self._iterate(self._cursor(since))
+
+    # --- Waiting ----------------------------------------------------------------------
+
+    def _start_on_this_loop(self) -> LockFreeFuture[None]:
+        # A second start fails, and must not move the callbacks.
+        self._loop = self._loop or asyncio.get_running_loop()
+        return self._start()
+
+    def _call(
+        self, operation: Callable[P, Deferred[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> Awaitable[T]:
+        return self._wait_for(self._begin(operation, *args, **kwargs))
+
+    async def _wait_for(self, future: LockFreeFuture[T]) -> T:
+        try:
+            return await to_asyncio(future, asyncio.get_running_loop())
+        finally:
+            self._thread.wait_if_finished()
+
+    def _broadcast(
+        self, payloads: Sequence[bytes], topic: str
+    ) -> Awaitable[list[BroadcastId]]:
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[list[BroadcastId]] = loop.create_future()
+        self._queue_broadcasts(
+            BroadcastCall(topic=topic, payloads=payloads, future=future, loop=loop)
+        )
+        return future
+
+    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> AsyncSubscription[T]:
+        return AsyncSubscription(
+            source.add,
+            self._lifecycle.stop_notice,
+            self._check_process,
+            self._requester(source),
+        )
+
+
+class AsyncKeyValueStore(BaseStore):
+    """The ``KeyValueStore`` of an ``AsyncCluster``. Its writes are coroutines."""
+
+    _cluster: AsyncCluster
+
+    @public_api
+    def watch(self, prefix: str = "") -> AsyncSubscription[KeyChange]:
+        """
+        Return an iterator over the current values under a prefix, and their changes.
+        """
+        return self._cluster._iterate(self._watch(prefix))
+
+    async def put(
+        self,
+        key: str,
+        value: bytes | bytearray | memoryview,
+        *,
+        ttl: float | None = None,
+        owned: bool = False,
+    ) -> None:
+        """Set a key's value."""
+        await self._cluster._call(
+            self._operations.put, key, value, ttl=ttl, owned=owned
+        )
+
+    async def delete(self, key: str) -> bool:
+        """Delete a key. This finishes and fails like ``put``."""
+        return await self._cluster._call(self._operations.delete, key)
+
+    async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """Wait until another member has stored the writes made before this call."""
+        await self._cluster._call(self._operations.flush, timeout)

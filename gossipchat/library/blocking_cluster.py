@@ -1,0 +1,528 @@
+"""A cluster member for synchronous programs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Literal, ParamSpec, Self, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.status import NodeStatus
+from gossipchat.gossip.membership.events import KeysResult, QueryReply, Reachability
+from gossipchat.library.argument_checks import (
+    checked_payloads,
+    public_api,
+)
+from gossipchat.library.broadcast_call import BroadcastCall
+from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.library.followers import FollowerWait, following
+from gossipchat.library.futures import LockFreeFuture, wait_for_result
+from gossipchat.library.key_value_store import BaseStore, load_store
+from gossipchat.library.member_thread import check_may_block
+from gossipchat.library.operations import WAIT_TIMEOUT
+from gossipchat.library.queries import (
+    IncomingQuery,
+    Response,
+)
+from gossipchat.library.subscriptions import (
+    PagedSource,
+    Subscription,
+)
+from gossipchat.library.threaded_cluster import ThreadedCluster
+from gossipchat.member.async_utils import (
+    Unsubscribe,
+    Watchers,
+)
+from gossipchat.member.changes import Change, UserEvent
+from gossipchat.member.kv_watch import KeyChange
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Cluster(ThreadedCluster):
+    """
+    A cluster member that runs on its own thread, and whose calls block.
+
+    Its methods can be called from any thread. In a coroutine, call those that wait with
+    ``asyncio.to_thread``, or use ``AsyncCluster`` instead.
+
+    Used in a ``with`` statement, the member starts on entry and leaves on exit.
+    Otherwise it leaves when the program exits. After a fork, the member stays in the
+    process that started it, and using it in the child raises ``ForkedError``.
+
+    Each callback and query handler runs on a separate thread. The member logs to the
+    ``gossipchat`` logger of Python's ``logging``.
+    """
+
+    # --- Lifecycle --------------------------------------------------------------------
+
+    def start(self) -> Self:
+        """
+        Start listening and begin to contact the seeds, and return this object.
+
+        This does not wait for a seed to respond. Use ``joined`` for that.
+
+        Raises:
+            GossipChatError: The member could not start, for example because its port or
+                data directory is in use. Nothing is left open.
+        """
+        self._wait_for(self._start())
+        return self
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *exc_info: object) -> None:
+        # A forked child that unwinds through the block has no member to shut down.
+        if not self._thread.is_inherited:
+            self.leave()
+
+    def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """
+        Wait until this member has joined, so that ``members`` lists the other members.
+
+        A member that has no seed other than itself has joined once it has started. One
+        that is among its own seeds starts the cluster if no other seed has answered
+        after ten seconds.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Raises:
+            JoinTimeoutError: No other member was reached in time. The member keeps
+                trying.
+            RefusedError: The member stopped before it had joined.
+        """
+        self._call(self._operations.joined, timeout)
+
+    def gone(self) -> str | None:
+        """
+        Wait until this member has stopped, and its threads have ended.
+
+        Returns:
+            None after ``leave`` or ``abort``, or an error message if the member crashed
+            or failed to start.
+        """
+        self._check_started()
+        future: LockFreeFuture[str | None] = self._submit(self._operations.gone)
+        with following(FollowerWait(future)):
+            return self._wait_for(future)
+
+    def join(self, *seeds: str) -> int:
+        """
+        Make one immediate attempt to join through the given seeds.
+
+        Args:
+            *seeds: The HOST:PORT of members. The default is the constructor's seeds.
+
+        Returns:
+            The number of seeds that responded.
+
+        Raises:
+            RefusedError: No seed responded.
+        """
+        return self._call(self._operations.join, *seeds)
+
+    def leave(self) -> None:
+        """
+        Leave the cluster gracefully and shut down. Other members see the status "left".
+
+        The others take over this member's keys at once. It then waits briefly for them
+        to store its broadcasts and writes; call ``flush`` first, here or on the
+        key-value store, to be sure that they have.
+
+        This takes at most five seconds, after up to four for broadcasts that are not on
+        disk yet. It continues if the caller is canceled, and calling it again waits for
+        the same shutdown.
+        """
+        self._wait_for(self._submit(self._operations.leave))
+
+    def abort(self) -> None:
+        """Shut down without telling the cluster, so other members detect a failure."""
+        self._wait_for(self._submit(self._operations.abort))
+
+    # --- Membership -------------------------------------------------------------------
+
+    def status(self) -> NodeStatus:
+        """Return this member's health, including warnings and unreachable members."""
+        return self._call(self._operations.status)
+
+    def metrics(self) -> str:
+        """
+        Return this member's metrics in the Prometheus text format.
+
+        Every metric name starts with ``gossipchat_``, so the text can be appended to
+        the program's own metrics.
+        """
+        return self._call(self._operations.metrics)
+
+    def changes(self) -> Subscription[Change]:
+        """Return an iterator over all membership changes from now on."""
+        return self._iterate(self._view.changes)
+
+    def set_tags(
+        self, put: Mapping[str, str], drop: Sequence[str] = ()
+    ) -> dict[str, str]:
+        """
+        Update this member's tags.
+
+        Args:
+            put: The tags to add or change.
+            drop: The names of the tags to remove.
+
+        Returns:
+            All of the member's tags.
+
+        Raises:
+            RefusedError: The tags would exceed the size limit.
+        """
+        return self._call(self._operations.set_tags, put, drop)
+
+    def forget(self, name: str) -> None:
+        """Remove a member that is dead or has left from every node's member list."""
+        self._call(self._operations.forget, name)
+
+    def rtt(self, name: str, other: str | None = None) -> float:
+        """
+        Estimate the round-trip time in seconds between two members.
+
+        ``name`` is one of them. The second is ``other``, or this member by default.
+        """
+        return self._call(self._operations.rtt, name, other)
+
+    def reachability(self) -> Reachability:
+        """
+        Request an ack from every member, and report the live ones that do not reply.
+        """
+        return self._call(self._operations.reachability)
+
+    def keys(
+        self,
+        operation: Literal["list", "install", "use", "remove"],
+        key: bytes | None = None,
+    ) -> KeysResult:
+        """
+        List or change the encryption keys of all members.
+
+        Args:
+            operation: What every member is to do.
+            key: The key to operate on, or None for ``list``.
+        """
+        return self._call(self._operations.keys, operation, key)
+
+    # --- User events and queries ------------------------------------------------------
+
+    def event(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        coalesce: bool = True,
+    ) -> UserEvent:
+        """
+        Gossip a Serf user event to the members that are online, including Serf agents.
+
+        Args:
+            name: The event's name.
+            payload: The event's data. The whole event must fit in one packet.
+            coalesce: Whether Serf agents may merge it with other events of that name.
+
+        Returns:
+            The event, once it has been accepted. In a burst, that waits until the
+            cluster has spread the earlier events. Events arrive in no particular order.
+
+        Raises:
+            RefusedError: This member cannot join, or too many events are waiting.
+        """
+        return self._call(self._operations.event, name, payload, coalesce)
+
+    def events(self) -> Subscription[UserEvent]:
+        """Return an iterator over all user events from now on."""
+        return self._iterate(self._events)
+
+    def query(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        timeout: float | None = None,
+        *,
+        names: Sequence[str] = (),
+        tags: Mapping[str, str] | None = None,
+    ) -> list[QueryReply]:
+        """
+        Send a Serf query to all members, and collect their acks and responses.
+
+        Args:
+            name: The query's name.
+            payload: The query's data. The whole query must fit in one packet.
+            timeout: Seconds to wait for replies. None uses Serf's default.
+            names: If not empty, only the members with these names are queried, and the
+                query returns as soon as all of them have responded.
+            tags: If given, only members whose tags match all of these regular
+                expressions (in Go's syntax) are queried.
+
+        Raises:
+            RefusedError: This member cannot join, or has too many queries in progress.
+        """
+        return self._call(
+            self._operations.query, name, payload, timeout, names=names, tags=tags
+        )
+
+    @public_api
+    def answer(
+        self, name: str, handler: Callable[[IncomingQuery], Response]
+    ) -> Unsubscribe:
+        """
+        Register the handler for queries with the given name.
+
+        Args:
+            name: The name of the queries to handle.
+            handler: Takes an ``IncomingQuery`` and returns the response as bytes, or
+                None to send no response. It cannot be a coroutine function.
+
+        Returns:
+            A function that unregisters the handler.
+
+        Raises:
+            UsageError: The name already has a handler, or is reserved by Serf.
+        """
+        return self._answer(name, handler)
+
+    # --- The key-value store ----------------------------------------------------------
+
+    @public_api
+    def kv(
+        self,
+        timeout: float | None = WAIT_TIMEOUT,
+        *,
+        require: Sequence[str] = (),
+        stale: bool = False,
+    ) -> KeyValueStore:
+        """
+        Wait until the key-value store is loaded, and return it.
+
+        It is loaded once this member has tried its seeds and has what its neighbors
+        had, or at once if there is no other gossipchat member. It then stays loaded,
+        also in a partition. This name is provisional in 1.0.
+
+        Args:
+            timeout: Seconds to wait. With None, there is no limit, and the member logs
+                what it is waiting for.
+            require: Keys that must also have a value. New members cannot know about a
+                copy that none of them reaches, so name the keys that you depend on.
+            stale: Whether this member's own copy is enough, however old or empty it is.
+
+        Raises:
+            WaitTimeoutError: The store is not loaded in time, or lacks a required key.
+                The error says why.
+            RefusedError: This member is in a team.
+        """
+        service = self._call(load_store, self._lifecycle, timeout, require, stale=stale)
+        return KeyValueStore(self, service)
+
+    # --- Broadcasts -------------------------------------------------------------------
+
+    @public_api
+    def broadcast(
+        self, payload: bytes | bytearray | memoryview, *, topic: str = ""
+    ) -> BroadcastId:
+        """
+        Send a durable message to every member that stores broadcasts.
+
+        Each member receives the message once, even if it is offline now. This requires
+        ``broadcasts=True``. In its first two seconds, a member waits for a seed to
+        respond.
+
+        Returns:
+            The message's ID, once the message has been written to disk.
+        """
+        ids = self._broadcast((bytes(payload),), topic)
+        return ids[0]
+
+    @public_api
+    def broadcast_many(
+        self, payloads: Iterable[bytes | bytearray | memoryview], *, topic: str = ""
+    ) -> list[BroadcastId]:
+        """
+        Send any number of broadcasts in order, much faster than a loop would.
+
+        If any payload is invalid, none is sent. A crash or a full disk can leave only
+        the first few sent, but never a gap. The error's ``sent_count`` says how many.
+
+        Returns:
+            The messages' IDs, once all of them have been written to disk.
+        """
+        return self._broadcast(checked_payloads(payloads), topic)
+
+    def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """
+        Wait until another member has stored every broadcast made before this call.
+
+        That includes the broadcasts of earlier runs with the same data directory.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Raises:
+            WaitTimeoutError: No member has confirmed them in time. They stay on disk,
+                and are delivered while this member runs.
+            BroadcastLostError: Retention has deleted one that no member had confirmed.
+                Every call raises this until the program broadcasts again.
+        """
+        self._call(self._operations.flush, timeout)
+
+    def caught_up(self, timeout: float | None = WAIT_TIMEOUT) -> int:
+        """
+        Compare logs with the neighbors, and wait until this member has what they had.
+
+        A neighbor that is still fetching proves nothing. A member is caught up alone
+        only if it has no seed but itself, and knows no other member, alive or dead,
+        that stores broadcasts.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Returns:
+            The position of the last readable broadcast, or 0 if there is none. A reader
+            at or past that position has nothing to wait for.
+
+        Raises:
+            WaitTimeoutError: This member has not caught up in time. The error says why.
+        """
+        return self._call(self._operations.caught_up, timeout)
+
+    @public_api
+    def broadcasts(self, since: int | None = None) -> Subscription[BroadcastMessage]:
+        """
+        Return an iterator over the broadcasts, including those that this member sends.
+
+        Each sender's broadcasts come once and in order, except those marked ``late``.
+        They are read from disk, so a slow reader misses none unless they expire.
+
+        Args:
+            since: Resume after the broadcast with this ``position``. With 0, start at
+                the oldest one, after waiting for a new member to fetch its history. The
+                default is to start with the next broadcast, and to leave out history.
+
+        Raises:
+            PositionError: Broadcasts may be missing after the position, because of
+                retention or a restore. If the member has not started yet, ``start``
+                raises this instead. The iterator raises it too, when it reaches a place
+                at which entries expired before they could be read.
+        """
+        return self._iterate(self._cursor(since))
+
+    # --- Waiting ----------------------------------------------------------------------
+
+    def _call(
+        self, operation: Callable[P, Deferred[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        return self._wait_for(self._begin(operation, *args, **kwargs))
+
+    def _wait_for(self, future: LockFreeFuture[T]) -> T:
+        try:
+            return wait_for_result(future)
+        finally:
+            self._thread.wait_if_finished()
+
+    def _broadcast(self, payloads: Sequence[bytes], topic: str) -> list[BroadcastId]:
+        check_may_block()
+        future: LockFreeFuture[list[BroadcastId]] = LockFreeFuture()
+        self._queue_broadcasts(
+            BroadcastCall(topic=topic, payloads=payloads, future=future)
+        )
+        return wait_for_result(future)
+
+    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> Subscription[T]:
+        return Subscription(
+            source.add,
+            self._lifecycle.stop_notice,
+            self._check_process,
+            self._requester(source),
+        )
+
+
+class KeyValueStore(BaseStore):
+    """
+    A small map from text to bytes, of which every member has a copy.
+
+    Reads are local, and can be made from any thread. Writes succeed on both sides of a
+    partition. A write beats every write of its key that this member has received. Of
+    two concurrent writes, one wins everywhere, and not necessarily the later one.
+
+    After ``leave``, ``get`` and ``items`` return the member's last copy, and the other
+    methods raise ``UsageError``. After a failure or ``abort``, all of them raise it.
+
+    These names are provisional in 1.0. See docs/reference/stability.md.
+    """
+
+    _cluster: Cluster
+
+    @public_api
+    def watch(self, prefix: str = "") -> Subscription[KeyChange]:
+        """
+        Return an iterator over the current values under a prefix, and their changes.
+
+        Each key's changes come in order. A slow reader may skip intermediate values,
+        but always gets the last. Writing the value that a key already has is no change.
+        """
+        return self._cluster._iterate(self._watch(prefix))
+
+    def put(
+        self,
+        key: str,
+        value: bytes | bytearray | memoryview,
+        *,
+        ttl: float | None = None,
+        owned: bool = False,
+    ) -> None:
+        """
+        Set a key's value.
+
+        The call finishes once the write is on this member's disk, or in its memory if
+        it has no data directory. Use ``flush`` to wait until another member has it.
+
+        Args:
+            key: Text of 1 to 512 bytes in UTF-8.
+            value: Up to 30,000 bytes.
+            ttl: Seconds after which the value expires, give or take the difference
+                between the members' clocks. A key that has always had one leaves
+                nothing behind.
+            owned: Whether the value lives as long as this run of the member. Each
+                member shows it only while it lists this one as alive or suspect. Any
+                later write of the key ends that. It cannot be combined with ``ttl``.
+
+        Raises:
+            UsageError: An argument is invalid.
+            RefusedError: The store or the disk is full. Nothing has changed.
+        """
+        self._cluster._call(self._operations.put, key, value, ttl=ttl, owned=owned)
+
+    def delete(self, key: str) -> bool:
+        """
+        Delete a key. This finishes and fails like ``put``.
+
+        It does nothing if this member has never received the key. A key that ever
+        had a permanent value leaves a tombstone, which counts toward ``kv.max_bytes``.
+
+        Returns:
+            Whether this member had a value to delete.
+        """
+        return self._cluster._call(self._operations.delete, key)
+
+    def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
+        """
+        Wait until another member has stored the writes made before this call.
+
+        That includes the writes of earlier runs with the same data directory. A later
+        write of the same key counts, and a value that has expired needs no copy.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Raises:
+            WaitTimeoutError: No member has confirmed them in time. They are delivered
+                later, if this member keeps running or has a data directory.
+        """
+        self._cluster._call(self._operations.flush, timeout)
