@@ -13,6 +13,7 @@ from twisted.internet.defer import gatherResults
 
 from gossipchat import (
     BroadcastMessage,
+    Change,
     ChangeKind,
     ClusterService,
     IncomingQuery,
@@ -105,6 +106,24 @@ class MembershipTests(IntegrationTestCase):
         status = await alice.status()
         self.assertEqual(status.unreachable, ("bob",))
         self.assertFalse(status.healthy)
+
+    async def test_subscriber_that_leaves_gets_no_further_change(self) -> None:
+        """Bob's member list brings three changes at once."""
+        bob = await self.start_member("bob")
+        for name in ("carol", "dave"):
+            await self.start_member(name, bob)
+        alice = await self.start_member("alice")
+        kinds: list[ChangeKind] = []
+
+        def leave(change: Change) -> None:
+            kinds.append(change.kind)
+            alice.leave()
+
+        alice.subscribe(leave)
+        alice.join(str(bob.address)).addErrback(lambda _: None)
+
+        await alice.gone()
+        self.assertEqual(kinds, [ChangeKind.JOINED])
 
     async def test_forget_rejects_live_and_unknown_members(self) -> None:
         alice = await self.start_member("alice")
