@@ -95,7 +95,7 @@ class NodeChange(Struct):
     is_live: bool
     was_live: bool = False
     is_status_only: bool = True
-    """Whether the node certainly has the same name, address and tags as before."""
+    """Whether the node certainly has the same record, address and tags as before."""
 
     @property
     def has_appeared(self) -> bool:
@@ -175,17 +175,20 @@ class MemberList:
         """Describe changes that have just been applied to the list."""
         earlier: dict[NodeName, Member | None] = {}
         updates = []
+        forgotten = set()
         for change in changes:
             if isinstance(change, MemberChanged):
                 updates.append(change)
                 earlier.setdefault(change.member.name, change.previous)
             elif isinstance(change, MemberForgotten):
+                forgotten.add(change.name)
                 earlier.setdefault(change.name, change.previous)
 
         nodes: dict[AuthorKey, NodeChange] = {}
         for name, before in earlier.items():
             after = self._by_name.get(name)
-            is_same = before is not None and _has_same_identity(before, after)
+            # A member that was forgotten and added again has a new record.
+            is_same = name not in forgotten and _has_same_identity(before, after)
             for member in (before,) if is_same else (before, after):
                 if member is None or member.key is None or member.key == self.local.key:
                     continue
@@ -210,7 +213,7 @@ class MemberList:
         return node
 
 
-def _has_same_identity(before: Member, after: ListedMember | None) -> bool:
-    if after is None or before.key != after.key:
+def _has_same_identity(before: Member | None, after: ListedMember | None) -> bool:
+    if before is None or after is None or before.key != after.key:
         return False
     return before.address == after.address and before.tags == after.tags

@@ -80,6 +80,7 @@ def test_member_with_our_own_key_is_not_another_node() -> None:
         ([BEN, RENAMED], [with_status(RENAMED, Status.DEAD)], "stayed identity"),
         ([BEN], [replace(BEN, key=None)], "went identity"),
         ([BEN], [MemberForgotten(BEN.name)], "went identity"),
+        ([BEN], [MemberForgotten(BEN.name), BEN], "stayed identity"),
     ],
 )
 def test_report_gives_the_overall_effect_on_a_node(

@@ -22,6 +22,7 @@ from gossipchat.gossip.replication.events import LinkEnded, LinkSilent
 from gossipchat.gossip.routing.directory import address_hash
 from gossipchat.gossip.routing.events import Reachable, Route, RouteKind, SendIfRoom
 from gossipchat.gossip.routing.paths import CHECK_LIFETIME, HOPS_PER_ATTEMPT
+from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
@@ -176,6 +177,16 @@ def test_renamed_member_keeps_its_route_when_its_previous_name_is_forgotten() ->
     node.handle(node.member_list.apply(MemberForgotten(BOB.name)))
 
     assert node.hops(node.receive("anna", routed("anna", "bob"))) == ["bob"]
+
+
+def test_member_that_is_forgotten_and_returns_in_one_input_is_live() -> None:
+    """A prune, or an eviction from a full list, can be in the same packet as a heal."""
+    node = relay()
+    node.learn(replace(BOB, status=Status.DEAD))
+
+    node.handle(node.member_list.apply(MemberForgotten(BOB.name), BOB))
+
+    assert TransferRoutes(node.routing.state).is_live(key_of("bob"))
 
 
 @pytest.mark.promise("relays")
