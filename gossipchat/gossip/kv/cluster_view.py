@@ -67,7 +67,7 @@ class MemberListView:
 
     def live_members(self) -> list[AuthorKey]:
         """Return the other members that are alive or suspect."""
-        return list(filter(self.members.is_live, self.members.keys()))
+        return [key for key, member in self.members.nodes().items() if member.is_live]
 
     def live_seeds(self) -> list[AuthorKey]:
         """Return those of them that have the address of one of this member's seeds."""

@@ -51,11 +51,10 @@ def _follow_run(
     table: Table, members: MemberList, member: Member | ListedMember
 ) -> None:
     run = run_of(member.tags)
-    if run is None:
+    if run is None or member.key is None:
         return
     # A member that changes its name is listed under both for a moment.
-    records = [members.local, *members.all_with_key(member.key)] if member.key else []
-    for record in records:
+    for record in (members.local, *members.all_with_key(member.key)):
         is_running = record.is_live and not record.is_leaving
         if is_running and record.tags.get(RUN_TAG) == member.tags[RUN_TAG]:
             table.add_run(run)

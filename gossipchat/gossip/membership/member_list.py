@@ -167,9 +167,9 @@ class MemberList:
         member = self.with_key(key)
         return member is not None and member.is_live
 
-    def keys(self) -> list[AuthorKey]:
-        """Return the keys of the other gossipchat nodes, whatever their status."""
-        return [key for key in self._by_key if key != self.local.key]
+    def nodes(self) -> dict[AuthorKey, ListedMember]:
+        """Return the records of the other gossipchat nodes, whatever their status."""
+        return {key: member for key in self._by_key if (member := self.with_key(key))}
 
     def report(self, changes: Sequence[ListChange]) -> MembersChanged:
         """Describe changes that have just been applied to the list."""

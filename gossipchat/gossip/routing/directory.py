@@ -176,8 +176,8 @@ class RouteDirectory:
 
     def index_all(self) -> None:
         """Index the members that were restored from disk, which no report lists."""
-        for key in self._members.keys():  # noqa: SIM118
-            self._index_node(key, self._members.with_key(key))
+        for key, member in self._members.nodes().items():
+            self._index_node(key, member)
 
     def update(self, report: MembersChanged) -> None:
         """Index the members that have a new identity, and drop the forgotten ones."""

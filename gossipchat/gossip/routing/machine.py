@@ -430,9 +430,8 @@ class Routing:
         if not state.is_relayed:
             return []
         state.had_relay_at = now
-        return relays.schedule_review(state, now) + reachability.suspect_move(
-            state, now
-        )
+        effects = relays.schedule_review(state, now)
+        return effects + reachability.suspect_move(state, now)
 
     def _members_changed(self, report: MembersChanged, now: float) -> list[Effect]:
         state = self.state
