@@ -1,8 +1,11 @@
 """The broadcasts that a program receives."""
 
+from typing import TypeGuard
+
 from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.errors import PositionError
 from gossipchat.base.stability import Stable, stable
 from gossipchat.base.types import AuthorKey, NodeName
 
@@ -34,3 +37,8 @@ class BroadcastMessage(Struct, frozen=True):
     def key(self) -> AuthorKey:
         """The sender's public key, which has been verified against its signature."""
         return self.id.author
+
+
+def is_gap(item: object) -> TypeGuard[PositionError]:
+    """Return whether an item is an error after which a stream can go on."""
+    return isinstance(item, PositionError) and item.position > 0
