@@ -79,7 +79,7 @@ class AsyncCluster(ThreadedCluster):
         await self._call(self._operations.joined, timeout)
 
     async def gone(self) -> str | None:
-        """Wait until this member has stopped, and its threads have ended."""
+        """Wait until this member has stopped, or for SIGTERM as in ``Cluster``."""
         return await self._call(self._operations.gone)
 
     async def join(self, *seeds: str) -> int:

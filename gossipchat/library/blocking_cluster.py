@@ -16,7 +16,6 @@ from gossipchat.library.argument_checks import (
 )
 from gossipchat.library.broadcast_call import BroadcastCall
 from gossipchat.library.broadcast_message import BroadcastMessage
-from gossipchat.library.followers import FollowerWait, following
 from gossipchat.library.futures import LockFreeFuture, wait_for_result
 from gossipchat.library.key_value_store import BaseStore, load_store
 from gossipchat.library.member_thread import check_may_block
@@ -101,14 +100,12 @@ class Cluster(ThreadedCluster):
         """
         Wait until this member has stopped, and its threads have ended.
 
+        Under ``leave_on_sigterm``, it returns on SIGTERM, while the member still runs.
+
         Returns:
-            None after ``leave`` or ``abort``, or an error message if the member crashed
-            or failed to start.
+            An error message if the member crashed or failed to start, or else None.
         """
-        self._check_started()
-        future: LockFreeFuture[str | None] = self._submit(self._operations.gone)
-        with following(FollowerWait(future)):
-            return self._wait_for(future)
+        return self._call(self._operations.gone)
 
     def join(self, *seeds: str) -> int:
         """
