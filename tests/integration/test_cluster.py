@@ -315,7 +315,7 @@ class MessagingTests(IntegrationTestCase):
         self.assertGreater((await alice.status()).entries, 0)
         self.assertEqual((await without_chat.status()).entries, 0)
 
-    async def test_callback_that_misses_expired_broadcasts_makes_its_member_unhealthy(
+    async def test_callback_is_told_of_expired_broadcasts_and_goes_on(
         self,
     ) -> None:
         retention = {"retention": {"max_age": 0.5, "trim_interval": 0.1}}
@@ -332,19 +332,17 @@ class MessagingTests(IntegrationTestCase):
         await wait_for_status(alice, lambda status: not status.entries)
 
         bob = await self.start_member("bob", alice, broadcasts=True, data=data)
+        gaps: list[PositionError] = []
         received: list[BroadcastMessage] = []
-        bob.subscribe_broadcasts(received.append, since=position)
+        bob.subscribe_broadcasts(received.append, since=position, on_gap=gaps.append)
         with self.raises(PositionError, "may be missing"):
             await anext(bob.broadcasts(since=position))
-        await wait_for_status(bob, lambda status: not status.healthy)
+        await wait_until(lambda: gaps)
         await alice.broadcast(b"later")
 
-        with self.assertRaises(PositionError) as raised:
-            bob.subscribe_broadcasts(received.append, since=position)
-        self.assertFalse((await bob.status()).healthy)
-        bob.subscribe_broadcasts(received.append, since=raised.exception.position)
         await wait_until(lambda: received)
         self.assertEqual([each.payload for each in received], [b"later"])
+        self.assertEqual(len(gaps), 1)
         self.assertTrue((await bob.status()).healthy)
 
     @pytest.mark.full

@@ -1,0 +1,227 @@
+"""Test that programs which wait for their member end on SIGTERM, and can clean up."""
+
+import signal
+import sys
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+from gossipchat import Cluster
+from testbed.lab import Lab
+from testbed.lab.lab_process import Program
+
+pytestmark = pytest.mark.processes
+
+TIMEOUT = 60.0
+
+PRELUDE = """
+import asyncio, multiprocessing, queue, signal, sys, threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from gossipchat import AsyncCluster, Cluster, leave_on_sigterm
+
+options = dict(seeds=[sys.argv[1]])
+jobs = queue.Queue()
+
+def start(handler=signal.SIG_DFL):
+    global cluster, store
+    signal.signal(signal.SIGTERM, handler)
+    leave_on_sigterm()
+    cluster = Cluster(**options).start()
+    store = cluster.kv()
+
+def ignore(number, frame):
+    pass
+
+def clean_up():
+    store.put("last", b"words")
+
+def produce():
+    changes = store.watch()
+    print("working")
+    for change in changes:
+        jobs.put(change)
+    jobs.put(None)
+
+def consume():
+    while jobs.get() is not None:
+        pass
+    clean_up()
+"""
+
+PROGRAMS = {
+    "main-thread": """
+start(ignore)
+produce()
+clean_up()
+""",
+    "joined-thread": """
+start()
+thread = threading.Thread(target=produce, daemon=True)
+try:
+    thread.start()
+    cluster.gone()
+finally:
+    thread.join()
+    clean_up()
+""",
+    "queue-between-threads": """
+start()
+threading.Thread(target=consume).start()
+threading.Thread(target=produce).start()
+cluster.gone()
+""",
+    "pool-inside-with": """
+leave_on_sigterm()
+with Cluster(**options) as cluster, ThreadPoolExecutor() as pool:
+    store = cluster.kv()
+    wait([pool.submit(consume), pool.submit(produce)])
+""",
+    "gone": """
+start(ignore)
+print("working")
+assert cluster.gone() is None
+assert cluster.gone() is None
+clean_up()
+""",
+    "coroutines": """
+async def main():
+    async with AsyncCluster(**options) as cluster:
+        store = await cluster.kv()
+        gone = asyncio.create_task(cluster.gone())
+        changes = store.watch()
+        print("working")
+        async for change in changes:
+            pass
+        await gone
+        await store.put("last", b"words")
+
+signal.signal(signal.SIGTERM, ignore)
+leave_on_sigterm()
+asyncio.run(main())
+""",
+    "multiprocessing-worker": """
+def work():
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    start()
+    threading.Thread(target=consume).start()
+    threading.Thread(target=produce).start()
+    cluster.gone()
+
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+worker = multiprocessing.get_context("fork").Process(target=work)
+worker.start()
+signal.sigwait([signal.SIGTERM])
+worker.terminate()
+worker.join()
+""",
+    "later-iterator-and-callback": """
+def open_iterator(number, frame):
+    global replies
+    replies = store.watch("reply")
+
+start(open_iterator)
+cluster.subscribe_events(jobs.put)
+print("working")
+cluster.gone()
+store.put("reply", b"")
+next(replies)
+cluster.event("done")
+jobs.get()
+clean_up()
+""",
+}
+
+WSGI = """
+import os
+from gossipchat import Cluster, leave_on_sigterm
+
+cluster = Cluster(seeds=[os.environ["SEED"]]).start()
+store = cluster.kv()
+leave_on_sigterm()
+
+def app(environ, start_response):
+    start_response("200 OK", [])
+    for change in store.watch("first"):
+        yield change.value
+    store.put("last", b"words")
+"""
+
+ASGI = """
+import os
+from gossipchat import AsyncCluster, leave_on_sigterm
+
+async def app(scope, receive, send):
+    await receive()
+    if scope["type"] == "lifespan":
+        async with AsyncCluster(seeds=[os.environ["SEED"]]) as cluster:
+            scope["state"]["store"] = await cluster.kv()
+            leave_on_sigterm()
+            await send({"type": "lifespan.startup.complete"})
+            await receive()
+        await send({"type": "lifespan.shutdown.complete"})
+        return
+    store = scope["state"]["store"]
+    await send({"type": "http.response.start", "status": 200})
+    body = {"type": "http.response.body"}
+    async for change in store.watch("first"):
+        await send({**body, "body": change.value, "more_body": True})
+    await store.put("last", b"words")
+    await send(body)
+"""
+
+
+@pytest.mark.parametrize("shape", PROGRAMS)
+def test_program_that_waits_for_its_member_cleans_up_and_ends(
+    lab: Lab, shape: str
+) -> None:
+    with Cluster() as seed:
+        store = seed.kv()
+        command = (sys.executable, "-uc", PRELUDE + PROGRAMS[shape], str(seed.address))
+        worker = Program(lab, "worker", command)
+        worker.launch()
+        lab.wait_for(lambda: "working\n" in worker.output())
+
+        assert worker.stop() in (0, 128 + signal.SIGTERM)
+
+        assert worker.output() == "working\n"
+        lab.wait_for(lambda: store.get("last") == b"words")
+
+
+@pytest.mark.parametrize(
+    ("source", "arguments", "greeting"),
+    [
+        pytest.param(
+            WSGI,
+            "gunicorn --timeout 600 --graceful-timeout 600 --bind {host}:8000",
+            "Listening at",
+            id="gunicorn",
+        ),
+        pytest.param(
+            ASGI, "uvicorn --host {host} --port 8000", "running on", id="uvicorn"
+        ),
+    ],
+)
+def test_web_server_completes_a_response_that_streams_changes_and_ends(
+    lab: Lab, source: str, arguments: str, greeting: str
+) -> None:
+    (lab.home / "streaming.py").write_text(source)
+    with Cluster() as seed:
+        store = seed.kv()
+        store.put("first", b"value")
+        environment = ("env", f"SEED={seed.address}", f"PYTHONPATH={lab.home}")
+        options = arguments.format(host=lab.host).split()
+        command = (*environment, sys.executable, "-m", *options, "streaming:app")
+        server = Program(lab, "server", command)
+        server.launch()
+        lab.wait_for(lambda: greeting in server.output())
+        with closing(HTTPConnection(lab.host, 8000, timeout=TIMEOUT)) as client:
+            client.request("GET", "/")
+            response = client.getresponse()
+            assert response.read(5) == b"value"
+
+            server.signal(signal.SIGTERM)
+
+            assert response.read() == b""
+        assert server.wait_for_exit() in (0, -signal.SIGTERM)
+        lab.wait_for(lambda: store.get("last") == b"words")
