@@ -400,7 +400,8 @@ class Cluster(ThreadedCluster):
         Args:
             since: Resume after the broadcast with this ``position``. With 0, start at
                 the oldest one, after waiting for a new member to fetch its history. The
-                default is to start with the next broadcast, and to leave out history.
+                default is to start with the next broadcast to arrive, and to leave out
+                history. A reused directory first receives what it has missed.
 
         Raises:
             PositionError: Broadcasts may be missing after the position, because of

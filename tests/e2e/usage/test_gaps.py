@@ -3,8 +3,6 @@
 import asyncio
 import sqlite3
 import threading
-import time
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from queue import Queue
@@ -13,9 +11,11 @@ from typing import NamedTuple
 import pytest
 
 from gossipchat import AsyncCluster, BroadcastMessage, Cluster, PositionError
-from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT
+from testbed.lab import Lab
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.processes
+
+WAIT_TIMEOUT = 60.0
 
 Item = BroadcastMessage | PositionError
 
@@ -27,26 +27,19 @@ class Gap(NamedTuple):
     since: int
 
 
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(POLL_INTERVAL)
-
-
 def payload_of(item: Item) -> bytes:
     assert isinstance(item, BroadcastMessage)
     return item.payload
 
 
 @pytest.fixture
-def gap(tmp_path: Path) -> Gap:
+def gap(lab: Lab, tmp_path: Path) -> Gap:
     overrides = {"retention": {"max_age": 0.2, "trim_interval": 0.1}}
     with Cluster(broadcasts=True, data=tmp_path) as member:
         member.broadcast_many([b"read", b"expired"])
         since = next(member.broadcasts(since=0)).position
     with Cluster(broadcasts=True, data=tmp_path, overrides=overrides) as member:
-        wait_for(lambda: not member.status().entries)
+        lab.wait_for(lambda: not member.status().entries)
     return Gap(data=tmp_path, since=since)
 
 
@@ -100,7 +93,9 @@ def test_position_of_another_directory_is_no_gap(tmp_path: Path) -> None:
         member.subscribe_broadcasts(print, since=12345, on_gap=print)
 
 
-def test_unreadable_log_ends_a_subscription_and_is_unhealthy(tmp_path: Path) -> None:
+def test_unreadable_log_ends_a_subscription_and_is_unhealthy(
+    lab: Lab, tmp_path: Path
+) -> None:
     with Cluster(broadcasts=True, data=tmp_path) as member:
 
         def has_warning() -> bool:
@@ -115,8 +110,8 @@ def test_unreadable_log_ends_a_subscription_and_is_unhealthy(tmp_path: Path) -> 
 
         member.subscribe_broadcasts(print, since=0, on_gap=gaps.append)
 
-        wait_for(has_warning)
+        lab.wait_for(has_warning)
         assert not member.status().healthy
         assert not gaps
         member.subscribe_broadcasts(print)
-        wait_for(lambda: not has_warning())
+        lab.wait_for(lambda: not has_warning())
