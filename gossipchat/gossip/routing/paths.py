@@ -34,9 +34,12 @@ from gossipchat.gossip.routing.events import (
 from gossipchat.gossip.routing.state import CheckPath, RoutingState
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.datagrams import (
+    Datagram,
     DatagramMessage,
     DeliveryAnswer,
     DeliveryQuestion,
+    ReceiptDatagram,
+    ReceiptQueryDatagram,
     SendIndirectly,
 )
 from gossipchat.gossip.wire.frames import (
@@ -253,7 +256,9 @@ def _send_over_link(
     state: RoutingState, hop: AuthorKey, message: HopMessage, now: float
 ) -> list[Effect]:
     """Send a message if there is a link, and keep it for ``repeat_checks``."""
-    if isinstance(message, Routed) and (check := _delivery_check_in(message)):
+    check = _only_datagram_in(message)
+    is_repeated = isinstance(check, DeliveryQuestion | DeliveryAnswer)
+    if is_repeated and isinstance(message, Routed):
         path = CheckPath(
             origin=message.origin,
             hop=hop,
@@ -374,18 +379,20 @@ def _forward(
 
 def is_delivery_check(message: HopMessage) -> bool:
     """Return whether a message asks about delivery, or answers such a question."""
-    return isinstance(message, Routed) and _delivery_check_in(message) is not None
+    datagram = _only_datagram_in(message)
+    if isinstance(datagram, ReceiptQueryDatagram | ReceiptDatagram):
+        return datagram.is_indirect
+    return isinstance(datagram, DeliveryQuestion | DeliveryAnswer)
 
 
-def _delivery_check_in(routed: Routed) -> DeliveryQuestion | DeliveryAnswer | None:
-    if len(routed.parts) != 1:
+def _only_datagram_in(routed: HopMessage) -> Datagram | None:
+    if not isinstance(routed, Routed) or len(routed.parts) != 1:
         return None
     try:
         message = memberlist.decode(routed.parts[0])
     except DecodeError:
         return None
-    datagram = message.datagram if isinstance(message, DatagramMessage) else None
-    return datagram if isinstance(datagram, DeliveryQuestion | DeliveryAnswer) else None
+    return message.datagram if isinstance(message, DatagramMessage) else None
 
 
 def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effect]:

@@ -1,0 +1,141 @@
+"""Test that receipts get around a cut link, and cost nothing extra without one."""
+
+from collections import Counter
+
+import pytest
+
+from gossipchat.chat.core.events import Receipt, ReceiptChanged, ReceiptRequest
+from gossipchat.chat.delivery.receipts import SEARCHES_PER_ROUND
+from gossipchat.gossip.effects import RequestCompleted
+from gossipchat.gossip.membership.events import SendPacket
+from gossipchat.gossip.routing.events import SendIfRoom
+from gossipchat.gossip.routing.paths import HOPS_PER_ATTEMPT
+from gossipchat.gossip.wire.datagrams import DatagramMessage, ReceiptQueryDatagram
+from gossipchat.gossip.wire.frames import Routed
+from gossipchat.gossip.wire.memberlist import decode
+from gossipchat.member.peer import Effect
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from tests.simulation.builders import send_messages, start_cluster
+
+
+def confirmed_by(cluster: SimulatedCluster) -> set[str]:
+    """Return the members that the latest receipt lists."""
+    _, _, change = cluster.notifications_of(ReceiptChanged)[-1]
+    return set(change.receipt.have)
+
+
+def datagrams_in(parts: tuple[bytes, ...]) -> list[object]:
+    messages = map(decode, parts)
+    return [each.datagram for each in messages if isinstance(each, DatagramMessage)]
+
+
+def count_routed_queries(cluster: SimulatedCluster) -> Counter[str]:
+    """Start counting the routed receipt queries that each node sends."""
+    sent: Counter[str] = Counter()
+
+    def record(node: SimulatedNode, effect: Effect) -> None:
+        messages: list[object] = []
+        if isinstance(effect, SendIfRoom):
+            messages = [effect.frame]
+        elif isinstance(effect, SendPacket):
+            messages = datagrams_in(effect.parts)
+        for message in messages:
+            if isinstance(message, Routed):
+                kinds = map(type, datagrams_in(message.parts))
+                sent[node.hostname] += ReceiptQueryDatagram in kinds
+
+    cluster.on_effect = record
+    return sent
+
+
+@pytest.mark.parametrize(
+    "cut", [[("n0", "n2")], [("n2", "n0")], [("n0", "n2"), ("n2", "n0")]]
+)
+def test_message_that_was_routed_around_a_cut_link_is_confirmed(
+    cut: list[tuple[str, str]],
+) -> None:
+    cluster = start_cluster(0, 3)
+    cluster.run(3)
+    for source, target in cut:
+        cluster.partition_one_way(source, target)
+
+    cluster.say("n0", "around the cut")
+    cluster.run(10)
+
+    assert confirmed_by(cluster) == {"n0", "n1", "n2"}
+
+
+def test_author_that_reaches_few_members_directly_gets_every_receipt() -> None:
+    cluster = SimulatedCluster(seed=0)
+    names = cluster.start_converged(12)
+    cluster.run(3)
+    cluster.partition(["n0"], names[5:])
+
+    cluster.say("n0", "around the cut")
+    cluster.run(20)
+
+    assert confirmed_by(cluster) == set(names)
+
+
+def test_receipt_request_reaches_a_member_across_a_cut_link() -> None:
+    cluster = start_cluster(0, 3)
+    cluster.say("n1", "before the cut")
+    cluster.run(3)
+    cluster.partition(["n0"], ["n2"])
+    asker = cluster.nodes["n0"]
+
+    id = cluster.nodes["n1"].sent_ids["before the cut"]
+    asker.handle(ReceiptRequest(request_id=1, id=id, room=None))
+    cluster.run(2)
+
+    response = asker.responses[-1]
+    assert isinstance(response, RequestCompleted)
+    assert isinstance(response.result, Receipt)
+    assert set(response.result.have) == {"n0", "n1", "n2"}
+
+
+def test_member_that_answers_without_having_a_message_is_only_asked_directly() -> None:
+    cluster = start_cluster(0, 3)
+    cluster.run(3)
+    cluster.limit_tcp(["n2"], ["n0", "n1"], 0)
+    sent = count_routed_queries(cluster)
+
+    cluster.say("n0", "stuck")
+    cluster.run(10)
+
+    assert confirmed_by(cluster) == {"n0", "n1"}
+    assert sent.total() == 0
+
+
+def test_queries_through_others_end_when_the_link_works_again() -> None:
+    cluster = start_cluster(0, 3)
+    cluster.run(3)
+    cluster.partition(["n0"], ["n2"])
+    sent = count_routed_queries(cluster)
+    cluster.say("n0", "around the cut")
+    cluster.run(10)
+    assert sent["n0"] > 0
+
+    cluster.heal()
+    sent.clear()
+    send_messages(cluster, ["n0"], count=5, interval=2)
+
+    assert sent.total() == 0
+
+
+def test_search_for_paths_does_not_grow_with_the_number_of_silent_members() -> None:
+    cluster = SimulatedCluster(seed=0)
+    names = cluster.start_converged(16)
+    cluster.say("n1", "before the cut")
+    cluster.run(3)
+    cluster.partition(["n0"], names[1:])
+    asker = cluster.nodes["n0"]
+    links = len(asker.running_peer.replication.links())
+    sent = count_routed_queries(cluster)
+
+    id = cluster.nodes["n1"].sent_ids["before the cut"]
+    asker.handle(ReceiptRequest(request_id=1, id=id, room=None))
+    cluster.run(2)
+
+    # A hop gets a query over its link as well as over UDP.
+    assert 0 < sent["n0"] <= links + 2 * SEARCHES_PER_ROUND * HOPS_PER_ATTEMPT
