@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import TagsRequest
+from gossipchat.gossip.membership.events import Status, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import (
     ALIVE,
@@ -90,3 +90,36 @@ def test_restarted_node_rejoins_through_a_member_that_kept_its_name_or_its_key(
     cluster.start("n0")
 
     assert cluster.run_until(lambda: cluster.all_consider(ALIVE, "n0", name), timeout=5)
+
+
+@pytest.mark.parametrize(
+    ("downtime", "has_same_address"), [(0, True), (10, True), (10, False)]
+)
+def test_node_that_crashes_and_restarts_under_another_name_is_not_listed_as_dead(
+    downtime: float, has_same_address: bool
+) -> None:
+    cluster = start_cluster(1, size=3)
+    cluster.lose_power("n2")
+    cluster.run(downtime)
+    heir = cluster.add_node("new", hostname="heir", secret="n2")
+    if has_same_address:
+        heir.address = cluster.nodes["n2"].address
+
+    cluster.start("heir", ["n0"])
+    cluster.run(15)
+
+    assert cluster.all_consider(ALIVE, "new")
+    for node in cluster.running_nodes:
+        assert node.status_of("n2") in (Status.LEFT, None)
+
+
+def test_death_of_a_node_is_reported_although_its_clone_is_running() -> None:
+    cluster = start_cluster(1, size=3)
+    cluster.add_node("clone", hostname="clone", secret="n2")
+    cluster.start("clone", ["n0"])
+    cluster.run(3)
+
+    cluster.crash("n2")
+    cluster.run(10)
+
+    assert cluster.nodes["n0"].status_of("n2") is DEAD
