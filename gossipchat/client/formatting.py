@@ -597,9 +597,7 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     if status.unreachable:
         rows.append(("unreachable", _format_unreachable(status.unreachable)))
     if status.healthy:
-        is_alone = bool(status.unreachable) and status.members.get("alive", 0) <= 1
-        state = "no one else is online" if is_alone else "messages are getting through"
-        rows.append(("healthy", state))
+        rows.append(("healthy", _format_healthy(status)))
     for warning in status.warnings:
         rows.append((warning.severity, warning.text))
         rows.append(("", format_advice(warning)))
@@ -609,6 +607,12 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     uptime = format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_healthy(status: schema.NodeStatus) -> str:
+    if status.members.get("alive", 0) <= 1:
+        return "no one else is online"
+    return "messages are getting through" if status.links else "no links to others"
 
 
 def _format_unreachable(names: Sequence[str], limit: int = 10) -> str:

@@ -113,6 +113,24 @@ async def test_reachability_command_fails_if_a_member_does_not_respond(
     assert "1 of 2 live members did not respond: bob" in command.error_line
 
 
+@pytest.mark.parametrize(
+    ("alive", "links", "expected"),
+    [
+        (1, 0, "no one else is online"),
+        (2, 0, "no links to others"),
+        (2, 1, "messages are getting through"),
+    ],
+)
+async def test_status_says_that_messages_get_through_only_if_there_is_a_link(
+    served: ServedNode, alive: int, links: int, expected: str
+) -> None:
+    status = await served.node.member.status()
+
+    lines = format_status(replace(status, members={"alive": alive}, links=links))
+
+    assert f"healthy      {expected}" in lines
+
+
 async def test_status_stays_short_when_hundreds_of_members_are_dead(
     served: ServedNode,
 ) -> None:
