@@ -57,6 +57,9 @@ class FakeProcess:
     def release_parent(self, warnings: Sequence[str]) -> None:
         pass
 
+    def keep_lock_until_exit(self, descriptor: int) -> None:
+        pass
+
     def restart_on_exit(self, *, awaits_team: bool = False) -> None:
         pass
 

@@ -24,6 +24,7 @@ class NodeSession(Struct, frozen=True):
     """A command's connection to the node, together with its output format."""
 
     client: Client
+    data_dir: Path
     as_json: bool
 
     def print_result(
@@ -107,6 +108,7 @@ def pass_session(
     def run_with_session(data_dir: Path, as_json: bool, **parameters: Any) -> None:
         with connect(data_dir, is_expected=is_node_expected) as client:
             client.output_fd = sys.stdout.fileno()
-            function(NodeSession(client=client, as_json=as_json), **parameters)
+            session = NodeSession(client=client, data_dir=data_dir, as_json=as_json)
+            function(session, **parameters)
 
     return data_option(json_option(run_with_session))

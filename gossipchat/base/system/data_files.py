@@ -100,6 +100,20 @@ KEYRING_FILE = DataFile(
     is_essential=True,
 )
 
+HAD_KEY_FILE = DataFile(
+    name="had-key",
+    contents=(
+        "An empty file that shows that the node has run with a shared key. While it"
+        " exists, the node listens only on loopback unless it has a key. `--open`"
+        " deletes it."
+    ),
+    is_secret=False,
+    is_backed_up=True,
+    belongs_to_identity=True,
+    if_damaged=IfDamaged.REBUILD,
+    loss="a node that is started without its key can be joined by anyone",
+)
+
 TEAM_STATE_FILE = DataFile(
     name="team/state.msgpack",
     contents=(

@@ -45,3 +45,13 @@ def is_locked(path: Path) -> bool:
     except OSError:
         pass
     return False
+
+
+def wait_until_unlocked(path: Path, timeout: float) -> bool:
+    """Wait for a node to release a file, and return False if it has not in time."""
+    deadline = time.monotonic() + timeout
+    while is_locked(path):
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(LOCK_RETRY_INTERVAL)
+    return True

@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.platforms import default_data_dir, shell_command
 from gossipchat.base.types import Address
 from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
@@ -66,10 +67,10 @@ def _how_to_join(member: RunningMember, *, is_daemon: bool) -> str:
         words.append("--no-chat")
     if settings.keyring_file is None:
         return f"On the next host, run: {shell_command(words)}"
-    words += ["--keyring", settings.keyring_file.name]
+    # Unlike --keyring, a key in the data directory cannot be left out at a restart.
     return (
-        f"Copy {settings.keyring_file} to the next host, and run:"
-        f" {shell_command(words)}"
+        f"Copy {settings.keyring_file} into the next host's data directory, as"
+        f" {default_data_dir() / KEYRING_FILE}, and run: {shell_command(words)}"
     )
 
 

@@ -33,7 +33,8 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
         is_persons = stored is not None and not _is_server(stored)
     except DecodeError:
         raise newer_team_error(settings.data) from None
-    if is_persons or (stored is None and settings.keyring_file is not None):
+    uses_shared_key = settings.keyring_file is not None or settings.had_key
+    if is_persons or (stored is None and uses_shared_key):
         user = "a person's device" if is_persons else "a shared-key cluster"
         raise RefusedError(
             f"{settings.data} belongs to {user}; give the server its own directory",

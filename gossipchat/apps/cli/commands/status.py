@@ -15,6 +15,7 @@ from gossipchat.apps.cli.output import print_line
 from gossipchat.apps.cli.parameters import follow_option, parse_pairs
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.locks import DATA_DIR_LOCK, wait_until_unlocked
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import INSTALLATION_CHANGED
 from gossipchat.base.wording import list_names
@@ -27,6 +28,9 @@ from gossipchat.client.formatting import (
     format_status,
     members_table,
 )
+
+STOP_TIMEOUT = 60.0
+"""Seconds that a node may take to close its files, which allows for a slow disk."""
 
 SERF_STATUS_NAMES = {"dead": "failed"}
 """Serf's names for our statuses, so that filters written for Serf keep working."""
@@ -62,13 +66,19 @@ def stop(session: NodeSession) -> None:
     Stop the node.
 
     The node leaves the cluster gracefully. The command returns once the other members
-    have been notified, which takes at most five seconds. The node keeps its messages
-    and its place in a team, and rejoins when you start it again. The command says so
-    if no other member has the node's latest messages, or its latest writes to the
-    key-value store.
+    have been notified, which takes at most five seconds, and the node has released its
+    data directory. The node keeps its messages and its place in a team, and rejoins
+    when you start it again. The command says so if no other member has the node's
+    latest messages, or its latest writes to the key-value store.
     """
     result = session.client.request(schema.LeaveRequest())
     name = escape_controls(session.client.hello.name)
+    data_dir = session.data_dir
+    if not wait_until_unlocked(data_dir / DATA_DIR_LOCK, STOP_TIMEOUT):
+        raise RefusedError(
+            f"{name} has left the cluster, but {data_dir} is still in use after"
+            f" {STOP_TIMEOUT:.0f} seconds; check the node's log"
+        )
     if not session.as_json:
         print_line(f"Stopped {name}. It will rejoin when you start it again.")
     if result.has_only_copy:
