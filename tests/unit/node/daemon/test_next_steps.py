@@ -1,0 +1,27 @@
+"""Tests for the commands that a node suggests once it has started."""
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from gossipchat.base.system.platforms import default_data_dir
+from gossipchat.base.types import Address
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.node.daemon.next_steps import next_steps
+
+
+def test_next_host_is_told_to_keep_the_key_in_its_data_directory(
+    tmp_path: Path,
+) -> None:
+    address = Address("192.0.2.1", 7946)
+    member: Any = SimpleNamespace(
+        settings=NodeSettings(data_dir=tmp_path, keyring=tmp_path / "keys"),
+        peer=SimpleNamespace(machines={}),
+        bound=address,
+        address=address,
+    )
+
+    hint = next_steps(member, is_daemon=False)[-1]
+
+    assert f"as {default_data_dir() / 'keyring.json'}, and run" in hint
+    assert "--keyring" not in hint
