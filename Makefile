@@ -45,7 +45,7 @@ docs: .venv/documented
 install-bench: .venv/benched
 
 # Measure recovery from a network partition. bench/README.md has the other benchmarks.
-bench: .venv/benched
+bench: .venv/compared
 	@tools/compare-recovery
 
 # Delete everything that make has created.

@@ -1,6 +1,7 @@
 """Show progress on standard error: as a bar on a terminal, and otherwise as lines."""
 
 import sys
+import time
 from collections.abc import Callable
 
 BAR_WIDTH = 30
@@ -40,6 +41,18 @@ class ProgressBar:
         if line != self._last_line:
             self._last_line = line
             print(f"{fraction:4.0%} {label}", file=sys.stderr)
+
+
+class PhaseLog:
+    """Prints a line as each phase begins, for runs that consist of long waits."""
+
+    def __init__(self) -> None:
+        self._started_at = time.monotonic()
+
+    def begin(self, run: str, phase: str) -> None:
+        """Print the time since the benchmark started, the run and its new phase."""
+        minutes, seconds = divmod(round(time.monotonic() - self._started_at), 60)
+        print(f"{minutes:2}:{seconds:02}  {run}: {phase}", file=sys.stderr)
 
 
 def ignore_progress(step: int, steps: int) -> None:

@@ -60,6 +60,11 @@ def format_run_count(count: int) -> str:
     return "1 run" if count == 1 else f"{count} runs"
 
 
+def describe_times(run_count: int) -> str:
+    """Say what the times in a table are, given the most runs that any row has."""
+    return "one run each" if run_count == 1 else "median [minimum - maximum]"
+
+
 def save_results(name: str, data: Mapping[str, Any], report: str) -> None:
     """
     Write ``NAME.json`` and ``NAME.md`` to the results directory.

@@ -5,10 +5,15 @@ Steal time inflates latencies in a way that a benchmark cannot otherwise tell fr
 code. Linux reports it in ``/proc/stat``; see proc(5).
 """
 
+import os
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
 PROC_STAT = Path("/proc/stat")
+
+BUSY_SHARE = 0.25
+"""Share of all CPU time that other programs may use before they distort a benchmark."""
 
 
 @dataclass(frozen=True)
@@ -37,3 +42,24 @@ def stolen_fraction(before: CpuTicks | None, after: CpuTicks | None) -> float | 
     stolen = after.stolen - before.stolen
     non_idle = stolen + after.busy - before.busy
     return stolen / non_idle if non_idle else 0.0
+
+
+def busy_warning() -> str:
+    """
+    Watch the CPUs for a second, and return a warning if they are busy, or else "".
+
+    The load average would not do, because it remembers an installation that has ended.
+    """
+    before = read_cpu_ticks()
+    time.sleep(1)
+    after = read_cpu_ticks()
+    if before is None or after is None:
+        return ""
+    capacity = os.sysconf("SC_CLK_TCK") * (os.cpu_count() or 1)
+    share = min(1.0, (after.busy - before.busy) / capacity)
+    if share < BUSY_SHARE:
+        return ""
+    return (
+        f"Warning: this machine is busy. Other programs use {share:.0%} of its CPUs,"
+        "\nso the times may be too long.\n"
+    )
