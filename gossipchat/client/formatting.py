@@ -20,7 +20,6 @@ from msgspec.structs import asdict, replace
 
 from gossipchat.api import schema
 from gossipchat.base.types import NOTICEABLE_DELAY_MS, escape_invisible
-from gossipchat.base.warnings import REFERENCE_PAGE
 from gossipchat.base.wording import (
     format_duration,
     format_size,
@@ -601,8 +600,6 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     for warning in status.warnings:
         rows.append((warning.severity, warning.text))
         rows.append(("", format_advice(warning)))
-    if status.warnings:
-        rows.append(("help", f"{REFERENCE_PAGE} explains each warning by its [code]"))
 
     uptime = format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"

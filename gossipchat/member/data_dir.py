@@ -21,11 +21,11 @@ from gossipchat.base.errors import GossipChatError, StorageError, UsageError
 from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
+    command_for,
     create_private_directory,
     describe_exposure,
     open_private,
     restrict_to_owner,
-    shell_command,
 )
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership import events
@@ -81,10 +81,9 @@ def lock_data_dir(path: Path) -> int:
         if try_lock(lock):
             return lock
     os.close(lock)
-    option = shell_command(["--data", str(path)])
     raise StorageError(
         f"{path} is in use by another node; stop that node"
-        f" (`gossipchat stop {option}`) or choose another data directory",
+        f" (`{command_for(path, 'stop')}`) or choose another data directory",
         option="data",
     )
 

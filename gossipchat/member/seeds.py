@@ -60,6 +60,8 @@ FIRST_ATTEMPT_POLL_INTERVAL = 0.02
 
 STOPPED_REASON = "this member has stopped"
 
+TIMEOUT_ADVICE = "check the address, and that no firewall blocks the port"
+
 
 class _Attempt(Struct):
     """A join that is in progress."""
@@ -97,6 +99,8 @@ class Seeds(Struct):
     random: Callable[[], float] = field(default_factory=lambda: Random().random)
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``member_seen`` clears this set."""
+    answered: set[str] = field(default_factory=set)
+    """Seeds that have responded at some time, or that are this node."""
     busy: set[Address] = field(default_factory=set)
     """The addresses at which the latest join only came at a bad moment."""
     advice: Mapping[str, str] = field(default_factory=dict)
@@ -284,7 +288,9 @@ class Seeds(Struct):
     def problems(self) -> list[str]:
         """Describe the problem with each seed that has not responded."""
         return [
-            self._errors.get(seed, f"seed {seed} has not responded yet")
+            self._errors.get(
+                seed, f"seed {seed} has not responded yet; {TIMEOUT_ADVICE}"
+            )
             for seed in sorted(self.unreached)
         ]
 
@@ -356,6 +362,7 @@ class Seeds(Struct):
         if error is None or any(self.is_live_at(address) for address in addresses):
             self._errors.pop(seed, None)
             self.unreached.discard(seed)
+            self.answered.add(seed)
             return
         error = without_repeated_address(error, seed)
         if self._has_joined:

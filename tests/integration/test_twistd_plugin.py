@@ -95,11 +95,17 @@ class TwistdPluginTests(NodeTestCase):
 
         self.assertEqual(await child.exit_status, 0)
         self.assertIn("Joining a cluster:\n  -s, --seed HOST[:PORT]", child.output)
+        introduction = child.output.partition("Joining a cluster:")[0]
+        self.assertTrue(introduction.startswith("Usage: twistd "))
+        for text in ("twistd -n gossipchat --seed", "twistd.log", "gossipchat stop"):
+            self.assertIn(text, introduction)
 
     async def test_invalid_option_is_reported_in_one_line(self) -> None:
         errors = {
             "--profile=slow": "must be lan, wan or local",
             "--sead=host": "--sead not recognized; see `twistd gossipchat --help`",
+            "-n": "come first, as in `twistd -n gossipchat`",
+            "--logfile=x": "twistd's own options come first",
             "--config=missing.toml": "--config missing.toml: ",
         }
         for option, error in errors.items():

@@ -29,7 +29,9 @@ def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
         invite = client_command(settings, "invite", is_daemon=is_daemon)
         lines.append(f"To add someone, an admin runs: {invite}")
     elif not is_loopback(member.bound.host):
-        lines.append(_how_to_join(member, is_daemon=is_daemon))
+        # Until this node has joined, neither it nor its seeds lead to the cluster.
+        if not member.joining.seeds.unreached:
+            lines.append(_how_to_join(member, is_daemon=is_daemon))
     elif settings.auto_listen and not settings.seeds:
         lines += _how_to_leave_loopback(member.bound.port)
     return lines
@@ -55,8 +57,7 @@ def _how_to_join(member: RunningMember, *, is_daemon: bool) -> str:
     settings = member.settings
     # This node may be behind NAT, whereas its seed is meant to be reachable.
     seeds = [str(Address(*seed)) for seed in settings.seeds if may_be_remote(seed[0])]
-    # A seed with advice is on this host, where nobody may be listening on its port.
-    usable = (seed for seed in seeds if seed not in member.joining.seeds.advice)
+    usable = (seed for seed in seeds if seed in member.joining.seeds.answered)
     words = ["twistd", "gossipchat"] if is_daemon else ["gossipchat", "node"]
     words += ["--seed", next(usable, str(member.address))]
     if settings.label:

@@ -299,6 +299,32 @@ def test_seed_can_be_a_host_name_even_if_it_does_not_resolve_yet(
     laptop.wait_until_healthy_with(address, seed.address)
 
 
+def test_failed_join_is_reported_first_and_its_seed_is_not_recommended(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    with laptop.terminal(f"twistd gossipchat --seed {wired.host_of('typo')}") as shell:
+        assert shell.wait_for_exit() == 0
+        text = shell.text
+
+    assert text.startswith("gossipchat: warning: ")
+    assert text.index("keep trying") < text.index("gossipchat up:")
+    assert "To chat" in text
+    assert "--seed" not in text
+    assert "--data" not in text
+    assert "docs/" not in laptop.check("gossipchat status").stdout
+
+
+def test_only_a_seed_that_has_answered_is_recommended(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    seed = wired.start("seed", *OPEN)
+    command = f"twistd gossipchat --seed {wired.host_of('typo')} --seed {seed.address}"
+
+    with laptop.terminal(command) as shell:
+        assert shell.wait_for_exit() == 0
+        assert f"run: twistd gossipchat --seed {seed.address}" in shell.text
+
+
 def test_node_remembers_its_fallback_port_across_a_restart(
     wired: NamespaceLab, laptop: Host
 ) -> None:

@@ -328,7 +328,8 @@ def test_first_join_attempt_reports_a_seed_that_does_not_respond_in_time() -> No
 
     harness.advance(5)
 
-    assert errors == [["seed db1:1 has not responded yet"]]
+    advice = "check the address, and that no firewall blocks the port"
+    assert errors == [[f"seed db1:1 has not responded yet; {advice}"]]
 
 
 def test_advertised_address_is_replaced_only_after_the_host_loses_it() -> None:

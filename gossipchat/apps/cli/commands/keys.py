@@ -30,7 +30,7 @@ KEY_BYTES = 32
 
 INSTALL_WARNING = (
     "gossipchat: the new key was sent encrypted with the old one; if the old key was"
-    " stolen, copy a new keyring to each host instead (docs/how-to/add-a-host.md)"
+    " stolen, copy a new keyring to each host instead"
 )
 
 
