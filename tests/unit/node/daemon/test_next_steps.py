@@ -17,6 +17,7 @@ def test_next_host_is_told_to_keep_the_key_in_its_data_directory(
     member: Any = SimpleNamespace(
         settings=NodeSettings(data_dir=tmp_path, keyring=tmp_path / "keys"),
         peer=SimpleNamespace(machines={}),
+        joining=SimpleNamespace(seeds=SimpleNamespace(unreached=set(), answered=set())),
         bound=address,
         address=address,
     )
