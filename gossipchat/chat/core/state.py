@@ -35,7 +35,13 @@ class ChatTimer(NamedTuple):
 
 
 class LogView(Protocol):
-    """Chat's read-only view of the log, which replication maintains."""
+    """
+    Chat's read-only view of the log, which replication maintains.
+
+    A fork splits a feed into branches that have IDs of their own. A query accepts any
+    of these IDs and answers for the whole feed, so a caller cannot pass the wrong one.
+    Only ``segment_up_to`` and ``tip_at``, which return hashes, are about one branch.
+    """
 
     @property
     def last_backfill_at(self) -> float:
@@ -61,18 +67,18 @@ class LogView(Protocol):
     def persisted(self, feed: FeedId) -> Ranges:
         """Return the entries of a feed that are on disk."""
 
-    def obtainable(self, signed: FeedId) -> Ranges:
-        """Return the entries that have arrived or are on offer, in any branch."""
+    def obtainable(self, feed: FeedId) -> Ranges:
+        """Return the entries that have arrived or are on offer."""
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
         """Return whether an entry is known to have expired on another member."""
 
-    def expired_elsewhere(self, signed: FeedId, now: float) -> ExpiredEntries | None:
+    def expired_elsewhere(self, feed: FeedId, now: float) -> ExpiredEntries | None:
         """Find the news that this node lacks, and that other members have deleted."""
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """
-        Return the last range of a feed that starts at or before an entry.
+        Return the last range of a branch that starts at or before an entry.
 
         Entries that are not yet persisted, or that retention has deleted, are included.
         """
@@ -91,7 +97,7 @@ class LogView(Protocol):
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""
 
-    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+    def feeds_of(self, feed: FeedId) -> Sequence[Feed]:
         """Return the feed with this ID, along with its branches if it has forked."""
 
     def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:

@@ -72,10 +72,10 @@ class RegisterLog:
     def persisted(self, feed: FeedId) -> Ranges:
         return NO_RANGES
 
-    def obtainable(self, signed: FeedId) -> Ranges:
+    def obtainable(self, feed: FeedId) -> Ranges:
         return NO_RANGES
 
-    def expired_elsewhere(self, signed: FeedId, now: float) -> None:
+    def expired_elsewhere(self, feed: FeedId, now: float) -> None:
         return None
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
@@ -96,7 +96,7 @@ class RegisterLog:
     def signed_feed(self, feed: FeedId) -> FeedId:
         return feed
 
-    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+    def feeds_of(self, feed: FeedId) -> Sequence[Feed]:
         return ()
 
     def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:

@@ -24,6 +24,7 @@ from gossipchat.gossip.log.feed import (
     branch_of,
     provisional_branch_of,
 )
+from gossipchat.gossip.log.ranges import span
 from gossipchat.gossip.replication.events import (
     CorruptionFound,
     FloorRaised,
@@ -506,3 +507,19 @@ def test_fetching_older_entries_of_a_long_branch_does_not_change_its_id_each_tim
     moves = node.effects_of(Rename)
     assert sum(move.part.last - move.part.first + 1 for move in moves) < 100
     assert node.core.entries == 399
+
+
+@pytest.mark.parametrize("feed", [FEED, LEFT_ID, RIGHT_ID])
+def test_queries_cover_the_whole_feed_whichever_of_its_ids_they_get(
+    feed: FeedId,
+) -> None:
+    node = ReplicationHarness(1)
+    deliver(node, left(1, 6), right(4, 5))
+    node.receive(1, Have((FeedRanges.of(LEFT_ID, ((4, 8),), signed=FEED.epoch),)))
+    log = node.core
+
+    assert {each.id for each in log.feeds_of(feed)} == {FEED, LEFT_ID, RIGHT_ID}
+    assert log.persisted(feed) == span(1, 6)
+    assert log.contiguous_end(feed) == 6
+    assert log.obtainable(feed) == span(1, 8)
+    assert not log.is_caught_up(feed, now=1e6)
