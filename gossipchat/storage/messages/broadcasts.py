@@ -28,6 +28,7 @@ from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import PositionError, StorageError
+from gossipchat.base.memory import text_size
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.decoding import decode_broadcasts
 from gossipchat.chat.core.events import Broadcast
@@ -393,7 +394,8 @@ def _read_page(reader: Reader, after: int, end: int) -> list[StoredBroadcast]:
                     " the other members: subscribe again in a moment"
                 )
             page += [each for each in broadcasts if each.position > after]
-            size += sum(len(each.broadcast.payload) for each in broadcasts)
+            for each in broadcasts:
+                size += text_size(each.broadcast.topic) + len(each.broadcast.payload)
             if not broadcasts or size >= MAX_PAGE_BYTES or len(page) >= MAX_PAGE_LENGTH:
                 break
     return page

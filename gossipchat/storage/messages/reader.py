@@ -198,6 +198,8 @@ class Reader:
     def resolve(self, target: Reference, scope: Scope = None) -> list[ChatMessage]:
         """Return every entry that a reference could mean, preferring an exact match."""
         author, epoch, seq = target.id
+        if seq > MAX_SEQ:
+            return []  # An ID in a request or a mark can be too large for SQLite.
         in_scope, parameters = without_early_messages(conversations_in(scope), scope)
         candidates = self.select(
             f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq AND {in_scope}",

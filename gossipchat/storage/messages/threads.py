@@ -17,6 +17,7 @@ from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,
@@ -152,6 +153,8 @@ def find_thread(
     if message is not None and not isinstance(message.body, Void):
         is_written = isinstance(message.body, Written)
         return thread_of(reader, message, scope) if is_written else None
+    if id.seq > MAX_SEQ:
+        return None
     in_scope, parameters = conversations_in(scope)
     where = f"author = :author AND seq = :seq AND epoch = :epoch AND {in_scope}"
     parameters.update(author=id.author, epoch=to_signed(id.epoch), seq=id.seq)

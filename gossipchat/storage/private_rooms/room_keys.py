@@ -618,6 +618,6 @@ class _MessageReader:
             self._database.execute(
                 "UPDATE room_senders SET awaited_seq = max(awaited_seq, :seq)"
                 f" WHERE {_OF_SENDER}",
-                {**key.sender._asdict(), "seq": min(cutoff[0].seq, 2**63 - 1)},
+                {**key.sender._asdict(), "seq": cutoff[0].seq},
             )
         return verdict

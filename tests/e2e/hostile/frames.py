@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
 from gossipchat.gossip.wire.frames import FeedRanges
 from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES
@@ -171,7 +172,7 @@ def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
 def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
     """Build a full inventory of the honest users' feeds and fake feeds with gaps."""
     honest_feeds = sorted({message.id.feed for message in attacker.target.messages})
-    listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
+    listed = [FeedRanges.of(feed, ((1, MAX_SEQ),)) for feed in honest_feeds]
     with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))
     while len(listed) < frames.MAX_FEEDS_PER_FRAME:
         listed.append(FeedRanges.of(_invented_feed(attacker), with_gaps))

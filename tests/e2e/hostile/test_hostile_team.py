@@ -7,6 +7,7 @@ from itertools import cycle
 
 import pytest
 
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.wire import frames
 from gossipchat.team.sync.exchange import FIRST_ID, LAST_ID
 from gossipchat.team.sync.keys import ClusterKey
@@ -23,7 +24,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 MANY_FEEDS = [(2**40 + epoch, 1) for epoch in range(1000)]
 """Enough (epoch, seq) feed positions to make a roster statement about 50 kB long."""
 
-EXTREME_FEEDS = [(0, 1), (2**63, 2**63), (2**64 - 1, 2**64 - 1)]
+EXTREME_FEEDS = [(0, 1), (2**63, MAX_SEQ), (2**64 - 1, MAX_SEQ)]
 
 FLOOD_INTERVAL = 0.003
 """Seconds between the attacker's statements, which is far less than a node needs to

@@ -3,15 +3,18 @@
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
+from copy import copy
 from random import Random
 
 import pytest
+from msgspec import msgpack
 
 from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.types import Reference
 from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
 from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.entries import BroadcastPayload, EntryKind
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
@@ -28,7 +31,7 @@ from gossipchat.storage.messages.pages import (
     read_news,
 )
 from tests.multinode.room_nodes import Node, play
-from tests.unit.chat.builders import catch_up, chat_node, say
+from tests.unit.chat.builders import catch_up, chat_node, raw_entry, say
 
 
 def streamed(node: Node) -> list[str]:
@@ -342,6 +345,49 @@ def test_page_of_broadcasts_is_limited_in_size() -> None:
     broadcast(ann, ["x" * size] * (MAX_PAGE_BYTES // size + 1))
 
     assert len(payloads(ann)) == MAX_PAGE_BYTES
+
+
+def test_topics_count_toward_the_size_of_a_page() -> None:
+    ann = chat_node(say_rate=0)
+    bob = chat_node("bob")
+    size = 32_768
+    body = msgpack.encode(BroadcastPayload(messages=(("t" * size, b""),)))
+    for _ in range(MAX_PAGE_BYTES // size + 1):
+        bob.receive([ann.author.compose([raw_entry(EntryKind.BROADCAST, body)])])
+    bob.advance(2 * WAIT)
+
+    assert len(read_broadcasts(bob.reader, 0).broadcasts) == MAX_PAGE_BYTES // size
+
+
+def test_broadcast_with_the_highest_sequence_number_can_be_read() -> None:
+    """SQLite converts an integer sum to a float if it overflows."""
+    ann = chat_node()
+    bob = chat_node("bob")
+    broadcast(bob, "ab")
+    body = msgpack.encode(BroadcastPayload(messages=(("", b"c"),)))
+    writer = ann.author.for_register(7, MAX_SEQ)
+    bob.receive([writer.compose([raw_entry(EntryKind.BROADCAST, body)])])
+    bob.advance(2 * WAIT)
+    broadcast(bob, "d")
+
+    assert payloads(bob) == "abcd"
+
+
+def test_history_of_a_forked_feed_is_released_once_it_is_stored() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    broadcast(ann, "a")
+    restored = copy(ann.author)
+    broadcast(ann, "b")
+    body = msgpack.encode(BroadcastPayload(messages=(("", b"c"),)))
+    other = restored.compose([raw_entry(EntryKind.BROADCAST, body)])
+    offer_history(ann, bob)
+
+    bob.receive_together(*ann.batches(), other)
+    bob.advance(2 * WAIT)
+
+    assert len(bob.log.feeds_of(ann.author.feed)) == 3
+    assert sorted(payloads(bob)) == list("abc")
 
 
 def test_retention_invalidates_a_position_only_if_it_deletes_later_broadcasts() -> None:

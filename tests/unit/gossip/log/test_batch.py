@@ -227,7 +227,7 @@ def test_tip_depends_on_the_boundaries_of_earlier_batches() -> None:
         pytest.param(1, PREV, [1, 1], id="no-genesis-hash-at-the-start"),
         pytest.param(0, PREV, [1, 1], id="first-is-zero"),
         pytest.param(MAX_SEQ, PREV, [1, 1], id="last-is-too-large"),
-        pytest.param(2**63, PREV, [1, 1], id="first-is-too-large"),
+        pytest.param(MAX_SEQ + 1, PREV, [1, 1], id="first-is-too-large"),
         pytest.param(2**64 - 1, PREV, [1, 1], id="last-overflows-64-bits"),
     ],
 )
@@ -249,7 +249,7 @@ def test_maximum_size_batch_with_invalid_entries_parses_but_fails_verification(
     entry_sizes: list[int],
 ) -> None:
     contents = [bytes(size) for size in entry_sizes]
-    batch = sign_batch(PRIVATE_KEY, FEED, 2**63 - len(contents), PREV, contents)
+    batch = sign_batch(PRIVATE_KEY, FEED, MAX_SEQ + 1 - len(contents), PREV, contents)
 
     with pytest.raises(DecodeError, match="entry"):
         verify_batch(batch)

@@ -17,6 +17,7 @@ from gossipchat.gossip.effects import (
     TimerFired,
 )
 from gossipchat.gossip.log.batch import Batch
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication import events
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME
@@ -70,7 +71,7 @@ def union_of(pairs: list[tuple[int, int]]) -> Ranges:
 
 
 peers = st.integers(1, PEER_COUNT)
-pairs = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(2**63 - 1))
+pairs = st.tuples(st.integers(1, 50), st.integers(1, 60) | st.just(MAX_SEQ))
 feed_ranges = st.builds(
     FeedRanges.of,
     feed=st.sampled_from(FEEDS),

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.frames import (
     MAX_FRAME_BYTES,
@@ -141,7 +142,7 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
 def test_largest_allowed_inventory_frames_round_trip() -> None:
     no_ranges = have()
     max_ranges = have(*((seq, seq) for seq in range(1, 2 * frames.MAX_RANGES, 2)))
-    max_feeds = Have(have((1, 2**63 - 1)).feeds * frames.MAX_FEEDS_PER_FRAME)
+    max_feeds = Have(have((1, MAX_SEQ)).feeds * frames.MAX_FEEDS_PER_FRAME)
 
     for frame in (no_ranges, max_ranges, max_feeds):
         assert decode_frame(encode_frame(frame)[frames.LENGTH_BYTES :]) == frame
@@ -177,13 +178,13 @@ MALFORMED = {
     "invalid-sequence-number": [
         raw_have(0, 1),
         raw_have(-1, 1),
-        raw_have(1, 2**63),
+        raw_have(1, MAX_SEQ + 1),
         raw_have(1.0, 2.0),
     ],
     "adjacent-ranges": [raw_have(1, 2, 2, 3), raw_have(1, 2, 3, 4)],
     "descending-ranges": [raw_have(2, 1), raw_have(5, 6, 1, 2)],
     "too-many-ranges": [raw_have(*range(1, 260, 2))],
-    "invalid-floor": [raw_have(floor=2**63), raw_have(floor=-1)],
+    "invalid-floor": [raw_have(floor=MAX_SEQ + 1), raw_have(floor=-1)],
     "invalid-key": [raw_have(author=KEY[1:]), raw_frame(PRUNE, [KEY + b"x"])],
     "invalid-batch-list": [
         raw_frame(BATCHES, ["text"]),

@@ -15,6 +15,7 @@ import pytest
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.wire import frames, memberlist, serf
 from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.gossip.wire.lzw import lzw_decompress
@@ -53,7 +54,7 @@ EDGE_CASES = [
 
 def frame_samples() -> list[bytes]:
     key = AuthorKey(bytes(range(32)))
-    ranges = ((1, 9), (11, 2**63 - 1))
+    ranges = ((1, 9), (11, MAX_SEQ))
     feeds = (frames.FeedRanges.of(FeedId(key, 2**64 - 1), ranges, floor=3),) * 3
     samples: list[frames.Frame] = [
         frames.Hello(1, key, NodeName("alice")),
