@@ -18,7 +18,7 @@ from typing import Any
 from msgspec import msgpack
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, batched
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
@@ -255,13 +255,13 @@ class InlineTeam:
             self[name].learn(roster)
         self.run()
 
-    def inject(self, name: str, *batches: Batch) -> None:
+    def inject(self, name: str, *batches: Batch, per_frame: int = 1) -> None:
         """Deliver batches to a device over a temporary link."""
         link = next(self._link_numbers)
         driver = self[name].driver
         driver.feed(LinkOpened(link, STRANGER, dialed=False))
-        for batch in batches:
-            driver.feed(FrameReceived(link, Batches((batch.encoded,))))
+        for encoded in batched((batch.encoded for batch in batches), per_frame):
+            driver.feed(FrameReceived(link, Batches(encoded)))
         driver.feed(LinkEnded(link, reason=None))
         self.run()
 

@@ -16,6 +16,8 @@ from __future__ import annotations
 import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterable
+from contextlib import closing
+from itertools import takewhile
 from typing import NamedTuple
 
 from msgspec import Struct, msgpack
@@ -400,14 +402,18 @@ def _add_range(
         first=read.first,
         is_shared=is_shared,
     )
-    rows = database.execute(
-        f"""
-        SELECT last, order_key, first, is_shared FROM read_ranges
-        WHERE {_IN_FEED} AND last >= :first - 1 AND first - 1 <= :last
-        """,
-        columns,
+    # Apart from the rows that it then deletes, this reads at most two. A device can
+    # send any number of ranges that overlap and cannot be joined.
+    select = (
+        f"SELECT last, order_key, first, is_shared FROM read_ranges WHERE {_IN_FEED}"
     )
-    joined = list(filter(new.agrees_with, map(_Row._make, rows)))
+    earlier = f"{select} AND last BETWEEN :first - 1 AND :last ORDER BY last DESC"
+    with closing(database.execute(earlier, columns)) as rows:
+        joined = list(takewhile(new.agrees_with, map(_Row._make, rows)))
+    later = f"{select} AND last > :last ORDER BY last LIMIT 1"
+    for row in map(_Row._make, database.execute(later, columns)):
+        if row.first <= new.last + 1 and new.agrees_with(row):
+            joined.append(row)
     database.executemany(
         f"DELETE FROM read_ranges WHERE {_IN_FEED} AND last = :last",
         [columns | {"last": each.last} for each in joined],

@@ -121,9 +121,17 @@ class PrivateRoom(NamedTuple):
 class Attacker:
     """One of the hostile member's identities, which generates malicious log entries."""
 
-    def __init__(self, number: int, target: Target, rng: Random) -> None:
+    def __init__(
+        self,
+        number: int,
+        target: Target,
+        rng: Random,
+        signing_key: Ed25519PrivateKey | None = None,
+    ) -> None:
         self.name = NodeName(f"attacker-{number}")
-        self.signing_key = Ed25519PrivateKey.from_private_bytes(rng.randbytes(32))
+        self.signing_key = signing_key or Ed25519PrivateKey.from_private_bytes(
+            rng.randbytes(32)
+        )
         self.target = target
         self.rng = rng
         self._author = self._new_author()
@@ -172,6 +180,12 @@ class Attacker:
                 len(batch.encoded), batch.count * SMALL_ENTRY_COST, BATCH_COST
             )
             yield batch
+
+    def small_batch(self, kind: str) -> Batch:
+        """Return a batch with a few short entries of one kind."""
+        if kind == EntryKind.PRESENCE:
+            return self._register_batch()
+        return self._author.compose(self._entries(kind, count=8, size=1))
 
     # --- Batches ----------------------------------------------------------------------
 

@@ -72,8 +72,9 @@ log = Logger()
 MAX_UNOPENED = 1000
 """Number of the most recently active public rooms that a person's list has in addition
 to the conversations that the person has open. The same number applies separately to
-private rooms and direct conversations, so that public rooms cannot displace those. A
-conversation returns to the list with its next message, or when it is opened."""
+private rooms and direct conversations, so that public rooms cannot displace those, and
+to open or muted conversations that have no messages. A conversation returns to the list
+with its next message, or when it is opened."""
 
 MAX_CHANGED = 100
 """Number of changed conversations above which whole lists are recomputed."""
@@ -633,14 +634,19 @@ def _summarize(
         )
 
     listed: list[ConversationSummary] = []
+    unused: list[ConversationSummary] = []
     public: list[ConversationSummary] = []
     private: list[ConversationSummary] = []
     for summary in sorted(summaries.values(), key=attrgetter("newest"), reverse=True):
         conversation = summary.conversation
         if conversation in opened or conversation in inputs.muted_conversations:
-            listed.append(summary)
+            # Another device can open or mute any number of invented conversations.
+            exists = summary.newest or conversation in inputs.joined
+            (listed if exists else unused).append(summary)
         elif isinstance(conversation, PublicRoom):
             public.append(summary)
         else:
             private.append(summary)
-    return [*listed, *private[:MAX_UNOPENED], *public[:MAX_UNOPENED]]
+    for limited in (unused, private, public):
+        listed += limited[:MAX_UNOPENED]
+    return listed

@@ -27,7 +27,7 @@ from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.people.choices import MARKED_UNREAD
+from gossipchat.node.services.people.choices import MARKED_UNREAD, MAX_MARKED_UNREAD
 from gossipchat.node.services.people.preferences import Preferences
 from gossipchat.storage.messages.conversations import last_arrival
 from gossipchat.storage.messages.reader import Reader, in_display_order
@@ -50,10 +50,6 @@ from gossipchat.storage.reading.unread import (
 )
 
 T = TypeVar("T")
-
-MAX_MARKED_UNREAD = 16
-"""Number of messages in a conversation that can be marked as unread. That many fit into
-one value for the person's other devices."""
 
 RANGES_PER_WRITE = 500
 """

@@ -56,7 +56,7 @@ class Preferences:
 
     def is_muted(self, target: MuteTarget) -> bool:
         """Return whether a conversation or a person is on the mute list."""
-        return target in self.choices.all(MUTED)
+        return self.choices.get(MUTED, target)
 
     @property
     def muted_conversations(self) -> frozenset[Conversation]:
