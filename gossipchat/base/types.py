@@ -51,6 +51,10 @@ MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_EPOCH = 2**64 - 1
 MAX_PORT = 65535
 
+MAX_SEQ = 2**62
+"""The highest sequence number. Queries add arrival numbers to sequence numbers, and
+SQLite silently rounds a sum of 2**63 or more."""
+
 RELAYED_PREFIX = "fd67:6f73:"
 """The private IPv6 prefix of the addresses of relayed members."""
 

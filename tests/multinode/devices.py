@@ -13,14 +13,14 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import EntryId
+from gossipchat.base.types import MAX_SEQ, EntryId
 from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.effects import Publish
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ, Entry
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import REGISTERS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.datagrams import SendDatagram

@@ -15,8 +15,16 @@ from typing import NamedTuple
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
-from gossipchat.base.types import EntryId, Reference, SortPosition, batched
+from gossipchat.base.types import (
+    MAX_EPOCH,
+    MAX_SEQ,
+    EntryId,
+    Reference,
+    SortPosition,
+    batched,
+)
 from gossipchat.chat.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_ITEMS,
@@ -30,12 +38,14 @@ from gossipchat.chat.core.shared_items import (
     message_key_item,
     write_handover,
 )
+from gossipchat.chat.delivery.news import WAIT
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_WALL_MS
 from gossipchat.node.machines import chat_of
 from gossipchat.node.services.messaging.conversations import MAX_UNOPENED
+from gossipchat.storage.messages.broadcasts import read_broadcasts
 from gossipchat.storage.messages.threads import find_thread
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
@@ -341,3 +351,26 @@ def test_highest_sequence_numbers_in_marks_and_ids_are_merely_unknown(seq: int) 
 
         assert result_of(scene.phone.conversations.refresh())
         assert find_thread(scene.host.database.reader, id, LOBBY) is None
+
+
+@pytest.mark.full
+def test_entries_with_the_highest_numbers_are_stored_and_read() -> None:
+    with closing(Scene()) as scene:
+        attacker = scene.attacker()
+        batches = [attacker.introduce()]
+        for epoch, name in enumerate(FLOODS):
+            entries = [
+                replace(entry, order_key=MAX_ORDER_KEY, wall_ms=MAX_WALL_MS)
+                for entry in attacker.small_batch(name).entries()
+            ]
+            first = MAX_SEQ + 1 - len(entries)
+            writer = scene.writer.for_register(MAX_EPOCH - epoch, first)
+            batches.append(writer.compose(entries))
+        scene.team.inject("server", *batches)
+        scene.team.run(2 * WAIT)
+        scene.host.restart()
+
+        holds = scene.host.peer.replication.holds
+        assert all(holds(each.feed.entry(each.last)) for each in batches)
+        assert result_of(scene.host.view(scene.person).conversations.refresh())
+        assert read_broadcasts(scene.host.database.reader, 0).broadcasts

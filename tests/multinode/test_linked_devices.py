@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import EntryId, Reference, RoomName, batched
+from gossipchat.base.types import MAX_SEQ, EntryId, Reference, RoomName, batched
 from gossipchat.base.warnings import Audience
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.encryption import DIRECT_CONTEXT, Envelope
@@ -44,7 +44,7 @@ from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry, lock_of
 from gossipchat.gossip.log.feed import Author, derive_deletion_key
 from gossipchat.node.machines import chat_of
 from gossipchat.storage.handovers import MAX_STEP_BYTES, read_shared_items

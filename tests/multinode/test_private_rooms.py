@@ -18,7 +18,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey, RoomName, batched
+from gossipchat.base.types import MAX_SEQ, AuthorKey, RoomName, batched
 from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
 from gossipchat.chat.core.events import MAX_ROOM_NAMES, FindRoomKeys, RememberRoom
 from gossipchat.chat.core.room_roster import (
@@ -43,7 +43,7 @@ from gossipchat.chat.private_rooms.tracker import MAX_KEY_BOX_BYTES
 from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.gossip.log.feed import Author
 from gossipchat.storage import startup
 from gossipchat.storage.messages.search import search, update_index

@@ -31,7 +31,7 @@ from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import AuthorKey, FeedId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId
 from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomId
 from gossipchat.chat.model.entries import Bytes32, Unsigned, try_decode
 from gossipchat.gossip.log.chains import (
@@ -40,7 +40,6 @@ from gossipchat.gossip.log.chains import (
     TipsByDevice,
     anchors_by_feed,
 )
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.team.encryption_keys import Readers, SignedEncryptionKey
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import OWNER, CheckedAccountId, PersonId, person_id

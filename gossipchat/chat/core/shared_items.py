@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Raw, Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId
 from gossipchat.chat.core.encryption import KEY_BYTES, Envelope, NodeCipher, RoomId
 from gossipchat.chat.core.local_devices import LocalDevices
 from gossipchat.chat.model.entries import (
@@ -31,7 +31,7 @@ from gossipchat.chat.model.entries import (
     Unsigned,
     try_decode,
 )
-from gossipchat.gossip.log.entry import MAX_SEQ, Entry
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.team.encryption_keys import Readers
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import PersonId

@@ -9,13 +9,14 @@ from math import inf
 
 from msgspec import msgpack
 
+from gossipchat.base.types import MAX_SEQ
 from gossipchat.chat.core.events import Effect
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.presence_types import Profile
 from gossipchat.gossip.effects import Publish
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ, Entry, clamp_wall_ms
+from gossipchat.gossip.log.entry import Entry, clamp_wall_ms
 from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from gossipchat.team.person import AccountId
 

@@ -25,14 +25,8 @@ from nacl.bindings import crypto_sign_open
 from nacl.exceptions import BadSignatureError
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.entry import (
-    GENESIS,
-    MAX_ENTRY_BYTES,
-    MAX_SEQ,
-    Entry,
-    content_hash,
-)
+from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId
+from gossipchat.gossip.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry, content_hash
 
 VERSION = 3
 MAX_BATCH_ENTRIES = 256

@@ -25,15 +25,11 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId
 
 MAX_ENTRY_BYTES = 48 * 1024
 """Maximum size of an encoded entry. The longest text fits together with its tags,
 mentions, padding and encryption."""
-
-MAX_SEQ = 2**62
-"""The highest sequence number. Queries add arrival numbers to sequence numbers, and
-SQLite silently rounds a sum of 2**63 or more."""
 
 MAX_ORDER_KEY = 2**64 - 1
 MAX_WALL_MS = 253_402_300_799_999

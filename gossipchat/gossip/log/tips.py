@@ -8,7 +8,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ
 
 
 class CutoffTip(Struct, frozen=True, array_like=True, order=True):

@@ -21,10 +21,9 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from math import ceil, inf, isfinite
 
-from gossipchat.base.types import AuthorKey, EntryId, FeedId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.feed import REGISTERS, Feed
 from gossipchat.gossip.wire.frames import HISTORY_LOOKBACKS, FeedRanges
 

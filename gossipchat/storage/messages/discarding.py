@@ -21,7 +21,7 @@ from contextlib import suppress
 from msgspec import msgpack
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import MAX_SEQ, AuthorKey
 from gossipchat.chat.core.discarded import digest_of, valid_names
 from gossipchat.chat.core.events import ApplyRemoval, StoredName, records_in
 from gossipchat.chat.model.bodies import MessageKind, Redaction
@@ -29,7 +29,6 @@ from gossipchat.chat.model.conversation import is_direct
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.chains import ValidRanges, is_still_valid
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.storage.engine.database import (
     REBUILD_FOLLOWERS,

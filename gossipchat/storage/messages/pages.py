@@ -17,7 +17,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from gossipchat.base.errors import PositionError
-from gossipchat.base.types import EntryId, FeedId, PageBound, SortPosition
+from gossipchat.base.types import MAX_SEQ, EntryId, FeedId, PageBound, SortPosition
 from gossipchat.chat.model.bodies import MessageKind, Pin
 from gossipchat.chat.model.message import (
     ChatMessage,
@@ -26,7 +26,6 @@ from gossipchat.chat.model.message import (
     StreamPosition,
 )
 from gossipchat.gossip.effects import Gap
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.storage.engine.database import (
     IS_PIN,
     IS_TOPIC,

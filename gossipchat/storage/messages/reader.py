@@ -15,13 +15,12 @@ from typing import TypeVar
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.system.database_errors import corruption_error
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, Reference
 from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.model.bodies import Edit, Written
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.replication.events import CorruptionFound
 from gossipchat.storage.engine.database import (
     FILE_SUFFIXES,

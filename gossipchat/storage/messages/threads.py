@@ -13,11 +13,10 @@ import sqlite3
 from collections.abc import Iterator
 from hashlib import sha256
 
-from gossipchat.base.types import EntryId, Reference
+from gossipchat.base.types import MAX_SEQ, EntryId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,

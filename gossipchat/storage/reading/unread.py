@@ -21,7 +21,14 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId, Reference, SortPosition, batched
+from gossipchat.base.types import (
+    MAX_SEQ,
+    AuthorKey,
+    EntryId,
+    Reference,
+    SortPosition,
+    batched,
+)
 from gossipchat.chat.model.bodies import (
     UNREAD_KINDS,
     Addition,
@@ -33,7 +40,7 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom, is_dire
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.gossip.log.ranges import Ranges, span
 from gossipchat.storage.engine.database import (
     EVERYONE,

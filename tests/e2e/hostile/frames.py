@@ -13,8 +13,7 @@ from typing import Any, get_args
 from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ, Address, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
 from gossipchat.gossip.wire.frames import FeedRanges
 from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES

@@ -7,7 +7,7 @@ from itertools import cycle
 
 import pytest
 
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ
 from gossipchat.gossip.wire import frames
 from gossipchat.team.sync.exchange import FIRST_ID, LAST_ID
 from gossipchat.team.sync.keys import ClusterKey

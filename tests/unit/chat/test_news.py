@@ -10,14 +10,14 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.errors import PositionError, StorageError
-from gossipchat.base.types import Reference
+from gossipchat.base.types import MAX_SEQ, Reference
 from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.entries import BroadcastPayload, EntryKind
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.storage.messages.broadcasts import (
     FIRST_NEWS,
     MAX_PAGE_BYTES,

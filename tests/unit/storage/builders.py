@@ -13,7 +13,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference, RoomName
+from gossipchat.base.types import (
+    MAX_SEQ,
+    AuthorKey,
+    EntryId,
+    FeedId,
+    Reference,
+    RoomName,
+)
 from gossipchat.chat.core.decoding import build_message
 from gossipchat.chat.core.events import (
     JudgeActions,
@@ -31,7 +38,7 @@ from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ, Entry
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
 from gossipchat.storage.config import RetentionConfig

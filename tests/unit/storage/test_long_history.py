@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.types import Reference, RoomName
+from gossipchat.base.types import MAX_SEQ, Reference, RoomName
 from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.search_query import parse_query
-from gossipchat.gossip.log.entry import MAX_SEQ, Entry
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.storage.engine.database import SCHEMA, fetch_value, get_mark
 from gossipchat.storage.messages.amendments import read_message
 from gossipchat.storage.messages.conversations import (

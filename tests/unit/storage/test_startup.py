@@ -10,8 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.types import Address, NodeName, batched
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ, Address, NodeName, batched
 from gossipchat.gossip.log.feed import Feed, Segment
 from gossipchat.gossip.membership.events import (
     ForgetMember,

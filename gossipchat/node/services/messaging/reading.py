@@ -16,12 +16,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import SortPosition, batched
+from gossipchat.base.types import MAX_SEQ, SortPosition, batched
 from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.bodies import Written
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import Ranges, span
 from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access

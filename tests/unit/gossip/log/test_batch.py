@@ -12,7 +12,7 @@ from msgpack import packb
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey, EntryId, FeedId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId
 from gossipchat.gossip.log.batch import (
     MAX_BATCH_ENTRIES,
     Batch,
@@ -21,13 +21,7 @@ from gossipchat.gossip.log.batch import (
     verify_batch,
     verify_chained,
 )
-from gossipchat.gossip.log.entry import (
-    GENESIS,
-    MAX_ENTRY_BYTES,
-    MAX_SEQ,
-    MAX_WALL_MS,
-    Entry,
-)
+from gossipchat.gossip.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_WALL_MS, Entry
 from gossipchat.gossip.log.feed import Author
 
 PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
@@ -81,7 +75,7 @@ def test_entry_encoding_matches_the_documented_format() -> None:
     assert entry.encode() == bytes.fromhex(
         f"00 004e 96 cf0102030405060708 cf0000000102030405 a3736179"
         f" 93 c420{AUTHOR.hex()}"
-        " cfffffffffffffffff cf7fffffffffffffff c0 c0 6869"
+        " cfffffffffffffffff cf4000000000000000 c0 c0 6869"
     )
     assert Entry.decode(entry.encode()) == entry
 

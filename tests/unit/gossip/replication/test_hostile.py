@@ -8,6 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from gossipchat.base.types import MAX_SEQ
 from gossipchat.gossip.effects import (
     BatchesArrived,
     BatchesNotPersisted,
@@ -17,7 +18,6 @@ from gossipchat.gossip.effects import (
     TimerFired,
 )
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication import events
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME

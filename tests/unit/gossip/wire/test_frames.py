@@ -8,8 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey, FeedId, NodeName
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.frames import (
     MAX_FRAME_BYTES,

@@ -14,8 +14,7 @@ from random import Random
 import pytest
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import AuthorKey, FeedId, NodeName
-from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.wire import frames, memberlist, serf
 from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.gossip.wire.lzw import lzw_decompress

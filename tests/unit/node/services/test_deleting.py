@@ -5,10 +5,9 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import EntryId, Reference, RoomName
+from gossipchat.base.types import MAX_SEQ, EntryId, Reference, RoomName
 from gossipchat.chat.model.bodies import Invitation, Redaction, Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.log.entry import MAX_SEQ
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
 

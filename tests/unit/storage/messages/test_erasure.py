@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.types import FeedId
+from gossipchat.base.types import MAX_SEQ, FeedId
 from gossipchat.chat.core.events import ApplyRemoval, RemovalApplied, StoredBatch
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
@@ -20,7 +20,7 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_SEQ, lock_of
+from gossipchat.gossip.log.entry import lock_of
 from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
 from gossipchat.gossip.log.ranges import span
 from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound

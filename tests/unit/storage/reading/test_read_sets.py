@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec import msgpack
 
-from gossipchat.base.types import AuthorKey, Reference
+from gossipchat.base.types import MAX_SEQ, AuthorKey, Reference
 from gossipchat.chat.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_VALUE_BYTES,
@@ -20,7 +20,7 @@ from gossipchat.chat.core.shared_items import (
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.gossip.log.feed import Segment, branch_of
 from gossipchat.gossip.log.ranges import Ranges, span
 from gossipchat.storage.reading import read_sets
