@@ -38,7 +38,7 @@ from gossipchat.chat.core.shared_items import (
     message_key_item,
     write_handover,
 )
-from gossipchat.chat.delivery.news import WAIT
+from gossipchat.chat.delivery.news import CHECK_INTERVAL, OFFERED_WAIT
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.log.batch import Batch
@@ -367,7 +367,9 @@ def test_entries_with_the_highest_numbers_are_stored_and_read() -> None:
             writer = scene.writer.for_register(MAX_EPOCH - epoch, first)
             batches.append(writer.compose(entries))
         scene.team.inject("server", *batches)
-        scene.team.run(2 * WAIT)
+        # Streams wait for the entries before these, which may be on their way.
+        for _ in range(round(OFFERED_WAIT / CHECK_INTERVAL) + 1):
+            scene.host.clock.advance(CHECK_INTERVAL)
         scene.host.restart()
 
         holds = scene.host.peer.replication.holds
