@@ -14,12 +14,13 @@ pytestmark = pytest.mark.processes
 
 README = Path(__file__).parents[3] / "README.md"
 
+GUIDE = README.with_name("docs") / "how-to" / "embed-in-python.md"
+
 
 def test_three_nodes_keep_chatting_after_their_seed_is_killed(lab: Lab) -> None:
     section = README.read_text("utf-8").split("\n## Try three nodes")[1]
     section = section.partition("\n## ")[0].replace("127.0.0.1", lab.host)
-    # The lab takes the place of the first block, with its own PATH and directory.
-    _, start, chat, kill, stop = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    start, chat, kill, stop = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
     def paste(commands: str) -> str:
         result = lab.run("sh", "-ec", commands)
@@ -42,38 +43,39 @@ def test_three_nodes_keep_chatting_after_their_seed_is_killed(lab: Lab) -> None:
     paste(stop)
 
 
-def python_examples(seed: str) -> list[str]:
-    text = README.read_text("utf-8").replace("127.0.0.1:7946", seed)
+def python_examples(page: Path, seed: str) -> list[str]:
+    text = page.read_text("utf-8").replace("127.0.0.1:7946", seed)
     return re.findall(r"```python\n(.*?)```", text, re.DOTALL)
 
 
 def test_python_example_owns_its_job_and_leaves_its_value_behind(lab: Lab) -> None:
     """The node must get no job, whatever the names that are hashed."""
     node = lab.start("anna")
-    program, _ = python_examples(node.address)
-    program += "print(all(cluster.owns(str(job), WORKER) for job in range(100)))\n"
-    program += "print(store.get(f'workers/{cluster.name}'))\n"
+    (program,) = python_examples(README, node.address)
+    program += "    print(all(cluster.owns(str(job), WORKER) for job in range(100)))\n"
     # Leaving waits only briefly, which may not be enough on an overloaded host.
-    program += "store.flush()"
+    program += "    store.flush()"
 
     result = lab.run(sys.executable, "-c", program)
 
-    assert (result.stdout, result.stderr) == ("b'ready'\nTrue\nb'idle'\n", "")
+    assert (result.stdout, result.stderr) == ("b'ready'\nTrue\n", "")
     with Cluster(seeds=[node.address]) as newcomer:
         store = newcomer.kv()
         assert store.get("report") == b"ready"
         lab.wait_for(lambda: store.items() == [("report", b"ready")])
 
 
-def test_tac_file_joins_reports_members_and_leaves(lab: Lab) -> None:
+def test_tac_file_of_the_guide_joins_reports_members_and_leaves(lab: Lab) -> None:
     node = lab.start("anna")
-    _, tac = python_examples(node.address)
+    examples = python_examples(GUIDE, node.address)
+    (tac,) = (each for each in examples if 'Application("shop")' in each)
+    tac += "cluster.subscribe(lambda c: print(c.member.name, c.kind.value))\n"
     (lab.home / "shop.tac").write_text(tac, encoding="utf-8")
     shop = Program(lab, "shop", ("twistd", "-ny", "shop.tac"))
 
     shop.launch()
     lab.wait_for(lambda: shop.log_lines("anna joined$"))
-    lab.wait_for_member([node], "shop")
+    lab.wait_for_member([node], "shop-1")
 
     shop.stop()
-    lab.wait_for_member([node], "shop", status="left")
+    lab.wait_for_member([node], "shop-1", status="left")
