@@ -1,0 +1,32 @@
+"""A correct program for ``AsyncCluster``."""
+
+import asyncio
+from typing import assert_type
+
+from gossipchat import (
+    AsyncCluster,
+    AsyncKeyValueStore,
+    BroadcastId,
+    IncomingQuery,
+    KeyChange,
+    NodeStatus,
+)
+
+
+async def echo(query: IncomingQuery) -> bytes:
+    return query.payload
+
+
+async def main() -> None:
+    async with AsyncCluster(seeds=["127.0.0.1"], profile="wan") as cluster:
+        await cluster.joined(timeout=5)
+        assert_type(await cluster.status(), NodeStatus)
+        assert_type(await asyncio.create_task(cluster.broadcast(b"a")), BroadcastId)
+        assert_type(cluster.owns("job"), bool)
+        cluster.answer("echo", echo)
+
+        store = assert_type(await cluster.kv(), AsyncKeyValueStore)
+        await store.put("key", b"value", owned=True)
+        assert_type(store.get("key", b""), bytes)
+        async for change in store.watch():
+            assert_type(change, KeyChange)
