@@ -24,7 +24,7 @@ PYRIGHT = PROJECT_ROOT / "node_modules" / "pyright" / "index.js"
 def test_checkers_accept_correct_programs_and_reject_mistakes(tmp_path: Path) -> None:
     node = shutil.which("node")
     if node is None or not PYRIGHT.exists() or find_spec("mypy") is None:
-        pytest.skip("mypy or pyright is not installed; run `make lint`")
+        pytest.skip("mypy or pyright is not installed; run `make test-full` with npm")
     sandbox = Sandbox(tmp_path)
     sandbox.install(sandbox.build("wheel"))
     python = sandbox.venv_dir / "bin" / "python"
