@@ -12,12 +12,16 @@ There is no central server, so any running process can serve as the seed.
 """
 
 import argparse
+from contextlib import suppress
 
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat import TwistedCluster, TwistedKeyValueStore
+from gossipchat import Status, TwistedCluster, TwistedKeyValueStore, UsageError
+
+SETTLE_TIME = 3
+"""Seconds for which a client that has reconnected waits for the other members."""
 
 
 def find_providers(store: TwistedKeyValueStore, service: str) -> dict[str, str]:
@@ -29,15 +33,30 @@ def find_providers(store: TwistedKeyValueStore, service: str) -> dict[str, str]:
     }
 
 
-async def watch(store: TwistedKeyValueStore, service: str) -> None:
+async def is_cut_off(cluster: TwistedCluster) -> bool:
+    """Return whether no other member answers."""
+    return set((await cluster.reachability()).acked) <= {cluster.name}
+
+
+async def watch(reactor: IReactorTime, cluster: TwistedCluster, service: str) -> None:
     """Print a line whenever a provider of a service appears, moves or disappears."""
-    prefix = f"services/{service}/"
-    async for change in store.watch(prefix):
-        name = change.key.removeprefix(prefix)
-        if change.value is None:
+    store = await cluster.kv()
+    known: dict[str, str] = {}
+    async for _ in store.watch(f"services/{service}/"):
+        found = find_providers(store, service)
+        left = {each.name for each in cluster.members() if each.status is Status.LEFT}
+        # To a client that is cut off, every provider seems to have failed.
+        if known.keys() - found.keys() - left and await is_cut_off(cluster):
+            print("no member answers: keeping the last list", flush=True)
+            while await is_cut_off(cluster):
+                await task.deferLater(reactor, 1)
+            await task.deferLater(reactor, SETTLE_TIME)
+            found = find_providers(store, service)
+        for name in known.keys() - found.keys():
             print(f"- {service} {name}", flush=True)
-        else:
-            print(f"+ {service} {name} {change.value.decode()}", flush=True)
+        for name, endpoint in found.items() - known.items():
+            print(f"+ {service} {name} {endpoint}", flush=True)
+        known = found
 
 
 async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
@@ -48,17 +67,18 @@ async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
     await cluster.start(reactor)
     print(f"{cluster.name} at {cluster.address}", flush=True)
     store = await cluster.kv()
+    own_name = cluster.name  # Read this once, because it can change during a deploy.
     for offer in options.offer:
         service, endpoint = offer.split("=", 1)
-        key = f"services/{service}/{cluster.name}"
-        await store.put(key, endpoint.encode(), owned=True)
+        await store.put(f"services/{service}/{own_name}", endpoint.encode(), owned=True)
 
     if options.find:
         for name, endpoint in find_providers(store, options.find).items():
             print(f"{name} {endpoint}")
         await cluster.leave()
     elif options.watch:
-        await watch(store, options.watch)
+        with suppress(UsageError):  # The member has stopped during a check.
+            await watch(reactor, cluster, options.watch)
     else:
         await Deferred()  # Run until the process is interrupted.
 

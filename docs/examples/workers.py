@@ -22,10 +22,9 @@ async def work(name: str, listen: str, *seeds: str) -> None:
     """Print this worker's jobs at startup and after every membership change."""
     async with AsyncCluster(listen=listen, seeds=seeds, name=name) as cluster:
         changes = cluster.changes()
-        while True:
-            our_jobs = [job for job in JOBS if cluster.owns(job)]
-            print(*our_jobs, flush=True)
-            await anext(changes)
+        print(*filter(cluster.owns, JOBS), flush=True)
+        async for _ in changes:
+            print(*filter(cluster.owns, JOBS), flush=True)
 
 
 leave_on_sigterm()

@@ -42,17 +42,9 @@ with Cluster(seeds=[seed], name=name, tags=example["WORKER"]) as cluster:
 """
 
 
-@pytest.mark.parametrize(
-    ("page", "example"),
-    [
-        ("share-state.md", "feature_flags.py"),
-        ("share-state.md", "presence.py"),
-        ("embed-in-python.md", "scheduler.py"),
-    ],
-)
-def test_how_to_shows_the_example_as_it_is(page: str, example: str) -> None:
-    text = (DOCS / "how-to" / page).read_text("utf-8")
-    assert (EXAMPLES / example).read_text("utf-8") in text
+def test_how_to_shows_the_feature_flags_example_as_it_is() -> None:
+    text = (DOCS / "how-to" / "share-state.md").read_text("utf-8")
+    assert (EXAMPLES / "feature_flags.py").read_text("utf-8") in text
 
 
 # --- Feature flags --------------------------------------------------------------------

@@ -58,6 +58,21 @@ def test_registry_tracks_services_as_they_join_crash_and_leave(lab: Lab) -> None
     assert len(watcher.lines) == 5
 
 
+def test_registry_client_that_reaches_nobody_keeps_its_last_list(lab: Lab) -> None:
+    web_1 = Program(lab, "web-1", "--offer", "web=10.0.0.1:80")
+    seed = ("--seed", web_1.address)
+    web_2 = Program(lab, "web-2", *seed, "--offer", "web=10.0.0.2:80")
+    watcher = Program(lab, "watcher", *seed, "--watch", "web")
+    lab.wait_for(lambda: len(watcher.lines) == 3, "the watcher sees both web servers")
+
+    web_1.end(signal.SIGKILL)
+    web_2.end(signal.SIGKILL)
+    lab.wait_for(lambda: watcher.lines[3:], "the watcher notices", 60)
+
+    assert watcher.end() == 0
+    assert watcher.lines[3:] == ["no member answers: keeping the last list"]
+
+
 def test_library_program_and_regular_node_see_each_other(lab: Lab) -> None:
     anna = lab.start("anna")
     anna.run_json("kv", "put", "--owned", "services/web/anna", "10.0.0.9:80")
