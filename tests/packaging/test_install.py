@@ -5,6 +5,7 @@ The tests run offline. Dependencies come from the wheels that ``make test-full``
 """
 
 import email
+import json
 import os
 import shutil
 import subprocess
@@ -12,6 +13,7 @@ import sys
 import tarfile
 import venv
 import zipfile
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -23,6 +25,8 @@ pytestmark = pytest.mark.full
 
 PROJECT_ROOT = Path(__file__).parents[2]
 WHEEL_DIR = Path(sys.prefix) / "wheels"
+TYPED_PROGRAMS = Path(__file__).with_name("typed_programs")
+PYRIGHT = PROJECT_ROOT / "node_modules" / "pyright" / "index.js"
 COMMAND_TIMEOUT = 240
 
 IGNORE_NON_SOURCE_FILES = shutil.ignore_patterns(
@@ -181,3 +185,27 @@ def test_install_from_source_tree_provides_working_commands(sandbox: Sandbox) ->
     """This is ``pip install .``. CI covers the same steps by installing the sdist."""
     sandbox.install(sandbox.source_dir)
     sandbox.assert_commands_work()
+
+
+def test_type_checkers_accept_correct_programs_and_reject_mistakes(
+    sandbox: Sandbox,
+) -> None:
+    """
+    Each line of ``mistakes.py`` has a comment that suppresses its error. Both checkers
+    report such a comment if it is unnecessary, so they must reject every line.
+    """
+    node = shutil.which("node")
+    if node is None or not PYRIGHT.exists() or find_spec("mypy") is None:
+        pytest.skip("mypy or pyright is not installed; run `make test-full` with npm")
+    sandbox.install(sandbox.build("wheel"))
+    python = sandbox.venv_dir / "bin" / "python"
+    programs = shutil.copytree(TYPED_PROGRAMS, sandbox.home / "programs")
+    settings = {
+        "typeCheckingMode": "strict",
+        "reportUnnecessaryTypeIgnoreComment": True,
+    }
+    (programs / "pyrightconfig.json").write_text(json.dumps(settings), encoding="ascii")
+
+    sandbox.run(node, PYRIGHT, "--warnings", "--pythonpath", python, "-p", programs)
+    mypy = (sys.executable, "-m", "mypy", "--strict")
+    sandbox.run(*mypy, "--python-executable", python, programs)
