@@ -157,9 +157,10 @@ def test_full_disk_ends_a_call_without_a_gap_and_says_where(lab: Lab) -> None:
 
         with pytest.raises(StorageError) as failure:
             sender.broadcast_many(numbered(0, 30_000))
-        (count,) = re.findall(r"the first (\d+) of 30000", str(failure.value))
+        count = failure.value.sent_count
+        assert f"the first {count} of 30000" in str(failure.value)
         filler.unlink()
-        sender.broadcast_many(numbered(int(count), 30_000))
+        sender.broadcast_many(numbered(count, 30_000))
         sender.flush(TIMEOUT)
 
         assert [number for _, number in stored(receiver)] == list(range(30_000))
