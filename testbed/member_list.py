@@ -50,7 +50,9 @@ class ManualMemberList:
 
     def __init__(self, key: AuthorKey, name: str = "local") -> None:
         local = LocalNode(name=NodeName(name), address=ADDRESS, key=key)
-        self._members = Members(MemberRecord.from_local_node(local), Random(0))
+        self._members = Members(
+            MemberRecord.from_local_node(local), Random(0), max_members=10_000
+        )
         self.view = self._members.view
 
     def apply(
@@ -67,7 +69,7 @@ class ManualMemberList:
 
     def restore(self, name: str, key: AuthorKey) -> None:
         """Add a dead member as a restart does, without a report."""
-        self._members.restore(MemberRecord(NodeName(name), ADDRESS, key=key))
+        self._members.restore([MemberRecord(NodeName(name), ADDRESS, key=key)])
 
     def _put(self, member: Member, now: float) -> MemberChanged:
         record = self._members.get(member.name)

@@ -204,6 +204,7 @@ class MemoryCap(Generic[Key]):
 
     Attributes:
         used: The total size of the items.
+        overflows: The number of items that have been refused or evicted.
         largest: The author that ``admits_from`` has refused most recently, if any.
     """
 
@@ -212,7 +213,7 @@ class MemoryCap(Generic[Key]):
         self.limit = limit
         self.used = 0
         self._sizes: dict[Key, int] = {}
-        self._overflows = 0
+        self.overflows = 0
         self.largest: Key | None = None
 
     def size_of(self, key: Key) -> int:
@@ -223,7 +224,7 @@ class MemoryCap(Generic[Key]):
         """Return whether ``growth`` more bytes fit. A refusal counts as an overflow."""
         if self.used + growth <= self.limit:
             return True
-        self._overflows += 1
+        self.overflows += 1
         return False
 
     def admits_from(self, author: Key, growth: int) -> bool:
@@ -236,7 +237,7 @@ class MemoryCap(Generic[Key]):
         """
         if growth <= 0 or self.size_of(author) + growth <= self.limit - self.used:
             return True
-        self._overflows += 1
+        self.overflows += 1
         self.largest = author
         return False
 
@@ -268,7 +269,7 @@ class MemoryCap(Generic[Key]):
         while self.used > self.limit:
             largest = max(self._sizes, key=self.size_of)
             self.release(largest)
-            self._overflows += 1
+            self.overflows += 1
             yield largest
 
     def usage(self) -> MemoryUsage:
@@ -277,6 +278,6 @@ class MemoryCap(Generic[Key]):
             name=self.name,
             used=self.used,
             limit=self.limit,
-            overflows=self._overflows,
+            overflows=self.overflows,
             largest=self.largest,
         )

@@ -96,9 +96,9 @@ class MembershipConfig:
     left, so that it is not suspected while the announcement spreads."""
 
     max_members: Stable[int] = field(default=10_000, metadata={"least": 2})
-    """Maximum size of the member list. When the list is full, a new member replaces the
-    one that has been dead the longest. The list's memory is also limited, to 3.9 kB
-    times this setting or to 32 MiB, whichever is larger."""
+    """Maximum size of the member list. A full list makes room by forgetting the members
+    that died or left first. The list's memory is also limited, to 3.9 kB times this
+    setting or to 32 MiB, whichever is larger."""
 
     max_intents: int = 1024
     """Maximum number of join and leave intents that are buffered for members that this

@@ -343,6 +343,12 @@ class PersistMember(Struct, frozen=True):
     is_ephemeral: bool = False
     """Whether the member has no data directory."""
 
+    @property
+    def is_expected(self) -> bool:
+        """Whether a restarted node lists the member as dead, rather than as left."""
+        # An ephemeral member that went while this node was stopped has probably left.
+        return not self.left and not self.is_ephemeral
+
 
 class ForgetMember(Struct, frozen=True):
     """Delete the record that ``PersistMember`` wrote for a member."""

@@ -196,7 +196,8 @@ def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
 
 def _has_just_lost_contact(state: MembershipState, now: float) -> bool:
     """Return whether some member fell silent, or returned, a moment ago."""
-    silent = [each for each in state.members.not_alive() if each.may_be_partitioned]
+    lost = state.members.lost_since(now - LOST_CONTACT_PERIOD)
+    silent = [each for each in lost if each.may_be_partitioned]
     times = [*(each.changed_at for each in silent), *state.healing.returned.values()]
     return any(now - time < LOST_CONTACT_PERIOD for time in times)
 

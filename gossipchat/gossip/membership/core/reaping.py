@@ -1,13 +1,17 @@
 """Persist members for the next start, and forget those that are long gone."""
 
+from heapq import nlargest
+
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core import diagnosis
 from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import MembershipState, after
+from gossipchat.gossip.membership.core.workload import NEVER
 from gossipchat.gossip.membership.events import Effect, Status
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, ROUTE_TAG
+from gossipchat.gossip.membership.remembered import MAX_DEPARTED
 
 EPHEMERAL_TIMEOUT = 300.0
 """Seconds for which an ephemeral member stays in the member list after it dies or
@@ -24,8 +28,7 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
             if now - member.persisted_at >= config.persist_interval:
                 effects.append(persist_member(member, now))
         elif is_long_gone(state, member, now):
-            remember_address(state, member)
-            effects += unlist_member(state, member.name)
+            effects += evict_member(state, member)
     return [*effects, after(config.reap_interval, reap)]
 
 
@@ -53,9 +56,44 @@ def remember_address(state: MembershipState, member: MemberRecord) -> None:
         state.last_addresses.put(member.name, member.as_dead_member())
 
 
+def evict_member(state: MembershipState, member: MemberRecord) -> list[Effect]:
+    """Remove a dead or departed member from the list, but keep looking for it."""
+    remember_address(state, member)
+    return unlist_member(state, member.name)
+
+
+def trim_saved_dead(state: MembershipState) -> list[Effect]:
+    """
+    Delete the dead members from disk that a restarted node is least likely to find.
+
+    Those that died last remain, in case this node has just been cut off. So do those
+    that ran for longest, so that short-lived members cannot displace the far side of a
+    long partition. Call this when a member joins, so that a partition alone deletes
+    nothing.
+    """
+    saved = state.saved_dead
+    if len(saved) <= MAX_DEPARTED or state.devices is not None:
+        return []
+    # Among the members that ran for hours, a later death counts for more.
+    long_run = state.config.persist_interval
+    latest = nlargest(MAX_DEPARTED // 2, saved.values())
+    steadiest = nlargest(
+        MAX_DEPARTED // 2,
+        saved.values(),
+        key=lambda dead: (min(dead.known_for, long_run), dead.died_at),
+    )
+    state.saved_dead = {dead.name: dead for dead in (*steadiest, *latest)}
+    deleted = [name for name in saved if name not in state.saved_dead]
+    for member in state.members.named(deleted):
+        # If the member returns, ``reap`` saves it again.
+        member.persisted_at = NEVER
+    return [events.ForgetMember(name) for name in deleted]
+
+
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
     """Forget a member permanently: delete it from disk and stop trying to reach it."""
     state.last_addresses.pop(name, None)
+    state.saved_dead.pop(name, None)
     return [*unlist_member(state, name), events.ForgetMember(name)]
 
 
@@ -73,7 +111,8 @@ def persist_member(member: MemberRecord, now: float) -> Effect:
         name=member.name,
         address=member.address,
         key=member.key,
-        left=not _is_expected_after_restart(member),
+        # Of two members that stop together, one misses the end of the other's leave.
+        left=member.status is Status.LEFT or member.is_leaving,
         route=member.tags.get(ROUTE_TAG, ""),
         # An ephemeral member is only assumed to have left, so others must not be told.
         status_ltime=0 if _is_ephemeral(member) else member.status_ltime,
@@ -98,12 +137,3 @@ def _retention(config: MembershipConfig, member: MemberRecord) -> float:
 
 def _is_ephemeral(member: MemberRecord) -> bool:
     return member.tags.get(KIND_TAG) == EPHEMERAL_KIND
-
-
-def _is_expected_after_restart(member: MemberRecord) -> bool:
-    """Return whether our next run should list a member as dead until it responds."""
-    # An ephemeral member that went while this node was stopped has most likely left.
-    if member.status is Status.LEFT or _is_ephemeral(member):
-        return False
-    # Of two members that are stopped together, one misses the end of the other's leave.
-    return not member.is_leaving

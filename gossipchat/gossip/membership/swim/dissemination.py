@@ -79,4 +79,4 @@ def _choose_recipients(state: MembershipState, count: int) -> list[MemberRecord]
     memberlist includes recently dead members, so that they can refute. Their addresses
     may have been reused, however, and ``heal`` finds those members by name instead.
     """
-    return state.members.choose(count, lambda member: member.is_live)
+    return state.members.choose_live(count)

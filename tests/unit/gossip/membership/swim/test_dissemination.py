@@ -88,7 +88,7 @@ def test_random_choice_of_members_is_uniform_and_respects_the_filter(
     assert hits.total() == 900
     assert max(hits.values()) < 2 * 900 / cluster_size + 8
 
-    chosen = members.choose(5, lambda member: member.name in (ME, "n0", "n2"))
+    chosen = members.choose_alive(5, lambda member: member.name in (ME, "n0", "n2"))
     assert sorted(member.name for member in chosen) == ["n0", "n2"]
 
 

@@ -227,14 +227,10 @@ def test_member_with_incompatible_protocol_versions_is_ignored_with_one_warning(
 
 
 def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
-    """
-    The node looks for members to evict only once per second, so the new member "d" is
-    rejected twice before it is admitted.
-    """
     node = Harness(b.quiet_config(max_members=4), auto_ack=True).start("a", "b", "c")
-    for name in ("c", "b"):
-        assert node.receive(alive("d")).counters() == ["dropped.member_limit"]
-        node.receive(dead(name))
+    assert node.receive(alive("d")).counters() == ["dropped.member_limit"]
+    for message in (dead("c", by="c"), dead("b")):
+        node.receive(message)
         node.advance(0.5)
 
     effects = node.receive(alive("d"), alive("e"), alive("f"))
@@ -243,12 +239,25 @@ def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
     assert node.membership.names() == ["a", "d", "e", "me"]
 
 
-def test_member_list_at_its_memory_limit_refuses_larger_tags_and_larger_members() -> (
-    None
-):
-    """Evicting the dead member does not make enough room for the new one."""
-    node = Harness(b.quiet_config()).start(BOB, "old")
-    node.receive(dead("old"))
+@pytest.mark.parametrize("name", [BOB, "new", "old1"])
+def test_member_list_at_its_memory_limit_evicts_until_a_record_fits(name: str) -> None:
+    """The record is a live member's, a new member's or the longest dead member's."""
+    node = Harness(b.quiet_config()).start(BOB, "old1", "old2", "old3", "old4", "old5")
+    node.receive(*(dead(f"old{number}") for number in range(1, 6)))
+    memory = node.membership.state.members.memory
+    memory.limit = memory.used
+    tags = {f"t{number}": "" for number in range(20)}
+
+    node.receive(alive(name, 2, meta=encode_tags(tags)))
+
+    assert node.member(name).tags == tags
+    assert node.status("old2") is None
+    assert node.status("old5") is Status.DEAD
+    assert not memory.usage().is_exhausted
+
+
+def test_member_list_that_is_full_of_live_members_refuses_and_warns() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
     memory = node.membership.state.members.memory
     memory.limit = memory.used
     meta = encode_tags({"big": "x" * 400})
@@ -258,6 +267,7 @@ def test_member_list_at_its_memory_limit_refuses_larger_tags_and_larger_members(
 
     assert node.membership.names() == [BOB, ME]
     assert node.incarnation(BOB) == 1
+    assert memory.usage().is_exhausted
 
 
 def test_forgetting_a_dead_member_frees_its_name_for_a_different_key() -> None:
