@@ -10,9 +10,13 @@ By default, the clusters are simulated. The scenarios are:
     loss P      P% of all packets are lost for a minute.
     inbound P   A quarter of the members lose P% of their incoming packets.
     slow P      A quarter of the members run for only P ms out of every 100.
+    outbound P  Two members lose P% of the packets that they send.
+    deaf S      Two members alternately receive nothing and everything for S seconds.
 
 A member is healthy if it is not one of the stalled or slow members and has run without
 a pause for the last ten seconds. Declaring a healthy member dead is a false positive.
+The last two scenarios are the gray failures of the Rapid paper. They count only what
+the other members report about each other.
 
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run. The faults are:
@@ -49,6 +53,7 @@ from bench.harness.sweep import sweep
 from bench.real import false_positives as real
 from testbed.simulator.experiments import (
     Alarms,
+    measure_gray_failure,
     measure_lifeguard_intervals,
     measure_packet_loss,
     measure_pauses,
@@ -60,6 +65,8 @@ SCENARIO_LEVELS = {
     "loss": (10, 25, 40),
     "inbound": (25, 40),
     "slow": (20, 5),
+    "outbound": (80,),
+    "deaf": (20,),
 }
 """The values of N, S or P with which each scenario is run."""
 
@@ -69,6 +76,8 @@ SCENARIO_LABELS = {
     "loss": "{}% of all packets are lost",
     "inbound": "A quarter of the members lose {}% of incoming packets",
     "slow": "A quarter of the members run {}% of the time",
+    "outbound": "Two members lose {}% of outgoing packets",
+    "deaf": "Two members are deaf for {} s at a time",
 }
 
 # These are the settings from the Lifeguard paper with which stalls do the most harm.
@@ -136,6 +145,10 @@ def simulate(job: Job) -> Alarms:
                 awake=running,
                 duration=60.0,
             )
+        case "outbound":
+            return measure_gray_failure(*cluster, outbound_loss=job.level / 100)
+        case "deaf":
+            return measure_gray_failure(*cluster, deaf_seconds=job.level, duration=80.0)
         case _:
             raise ValueError(f"unknown scenario {job.scenario!r}")
 

@@ -428,6 +428,46 @@ def measure_packet_loss(
     return harness.count_alarms(WARM_UP)
 
 
+def measure_gray_failure(
+    size: int,
+    seed: int,
+    *,
+    outbound_loss: float = 0.0,
+    deaf_seconds: float = 0.0,
+    duration: float = 60.0,
+) -> Alarms:
+    """
+    Give two members a bad network, and count the false positives about the others.
+
+    These are the one-way failures from Rapid (USENIX ATC 2018), figures 9 and 10.
+
+    Args:
+        size: The number of members.
+        seed: The random seed.
+        outbound_loss: The probability that a packet from a faulty member is dropped.
+        deaf_seconds: If nonzero, the faulty members alternately receive nothing and
+            everything, each for this long.
+        duration: The seconds after which the experiment ends.
+    """
+    lossless = NetworkConditions.uniform(LAB_NETWORK.latency, LAB_NETWORK.spread)
+    harness = Harness(seed, size, lossless)
+    harness.run(WARM_UP)
+    harness.faulty = harness.rng.sample(harness.names, 2)
+    is_deaf = deaf_seconds > 0
+    while harness.scheduler.now < WARM_UP + duration:
+        for name in harness.faulty:
+            harness.network.set_packet_loss(
+                name, inbound=float(is_deaf), outbound=outbound_loss
+            )
+        harness.run(deaf_seconds or duration)
+        is_deaf = not is_deaf
+    # A member that hears nothing cannot help listing the others as dead.
+    harness.observations = [
+        each for each in harness.observations if not each.observer_faulty
+    ]
+    return harness.count_alarms(WARM_UP)
+
+
 # --- Partition recovery ---------------------------------------------------------------
 
 

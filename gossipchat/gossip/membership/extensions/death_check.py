@@ -13,7 +13,12 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.core import round_trips
 from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import DeathCheck, MembershipState, after
+from gossipchat.gossip.membership.core.state import (
+    DETECTION_PERIOD,
+    DeathCheck,
+    MembershipState,
+    after,
+)
 from gossipchat.gossip.membership.core.workload import Limit
 from gossipchat.gossip.membership.events import Effect
 from gossipchat.gossip.membership.extensions.check_pings import (
@@ -68,8 +73,8 @@ def handle_dead(
     Handle another node's report that a member is dead.
 
     Leave messages and reports about Serf agents are accepted as they are, and so is a
-    verdict that the links have delivered promptly. Otherwise the node suspects the
-    member, and marks it as dead only after a death check of its own.
+    healthy member's verdict that the links have delivered promptly. Otherwise the node
+    suspects the member, and marks it as dead only after a death check of its own.
 
     Args:
         state: The membership state.
@@ -98,7 +103,7 @@ def handle_dead(
     if is_alive:
         suspicion = Suspect(incarnation=claim.incarnation, node=claim.node, by=claim.by)
         effects = without_spreading(apply_suspect(state, suspicion, now))
-    if is_flooded and _is_current(state, member, claim, now):
+    if is_flooded and _is_reliable(state, member, claim, now):
         return effects + apply_dead(state, claim, now)
     return effects + check_death(state, member, claim, now)
 
@@ -172,15 +177,18 @@ def _was_recently_unreachable(
     return just_returned or not member.is_live
 
 
-def _is_current(
+def _is_reliable(
     state: MembershipState, suspect: MemberRecord, claim: Dead, now: float
 ) -> bool:
-    """Return whether a verdict cannot be left over from a partition that has ended."""
+    """Return whether a verdict is recent, and from a member whose network works."""
     accuser = state.members.get(claim.by)
     if _time_until_credible(state, suspect, now) > 0:
         return False
     # A Serf agent's verdict rests on a timeout alone.
     if accuser is None or accuser.key is None or accuser.state is not State.ALIVE:
+        return False
+    # An accuser that was itself suspected a moment ago may have a bad network.
+    if now < accuser.refuted_at + DETECTION_PERIOD:
         return False
     if state.healing.progress.is_under_way(now):
         return False

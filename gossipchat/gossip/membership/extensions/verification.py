@@ -232,14 +232,18 @@ def _verifies_death(
         return False
     if len(check.reached) < len(state.members.choose_alive(MIN_MEMBERS_REACHED)):
         return False
-    is_confirmed = any(name != state.local.name for name in check.accusers)
-    if is_confirmed or check.is_corroborated:
+    if any(name != state.local.name for name in check.accusers):
+        return True
+    # A node that loses most of its packets sees what looks like a group failure, and
+    # still gets the odd ack. What gives it away is that others keep suspecting it.
+    has_just_refuted = state.local.refuted_at > check.started_at - DETECTION_PERIOD
+    if check.is_corroborated and not has_just_refuted:
         return True
     # A member can accuse the suspect only if it lists it. Serf agents do not list a
     # relayed member, and a joining node does not add the members that are suspect.
     return not any(
         member.changed_at <= suspect.changed_at and check.is_known_to(member)
-        for member in state.members
+        for member in state.members.live()
         if member.state is State.ALIVE and member is not state.local
     )
 

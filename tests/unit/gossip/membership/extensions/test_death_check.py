@@ -59,6 +59,18 @@ def test_flooded_verdict_is_checked_only_if_it_arrives_along_with_the_suspicion(
     assert node.status(BOB) is status
 
 
+def test_flooded_verdict_is_checked_if_its_accuser_has_just_been_suspected() -> None:
+    node = non_verifier(BOB)
+    node.receive(suspect(EVE, by="ann"), signed_alive(EVE, incarnation=2))
+    node.receive_frame(b.key_of(EVE), b.short_claims(ClaimKind.SUSPECT, BOB))
+    node.advance(1.5)
+
+    node.receive_frame(b.key_of(EVE), b.short_claims(ClaimKind.DEAD, BOB))
+
+    assert node.status(BOB) is Status.SUSPECT
+    assert node.status_after(0.2, BOB) is Status.DEAD
+
+
 def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
     node = non_verifier(BOB)
     ping = node.receive(dead(BOB)).sent(Ping)[-1]

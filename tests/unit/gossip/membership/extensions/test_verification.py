@@ -208,6 +208,32 @@ def test_suspect_in_a_group_is_verified_only_by_its_accuser_and_needs_no_other()
     assert node.status_after(1.6, BOB) is Status.DEAD
 
 
+@pytest.mark.parametrize(("is_confirmed", "seconds"), [(True, 2), (False, 14)])
+def test_node_that_has_just_refuted_needs_a_second_accuser_or_more_time(
+    is_confirmed: bool, seconds: float
+) -> None:
+    """Its own network may be the reason why it suspects a whole group."""
+    group = b.numbered_names(5)
+    node = Verifier(accuser=ME, others=[*OTHERS, *group], unresponsive=group)
+    node.receive(*map(suspect, group), suspect(ME))
+    assert node.status_after(2, BOB) is Status.SUSPECT
+
+    if is_confirmed:
+        node.receive(suspect(BOB, by="joe"))
+
+    assert node.status_after(seconds, BOB) is Status.DEAD
+
+
+def test_node_that_is_cut_off_just_after_it_has_refuted_finds_itself_alone() -> None:
+    node = Verifier(accuser=ME, others=b.numbered_names(15), config=b.quiet_config())
+    node.receive(suspect(ME, by=BOB))
+    node.unresponsive |= {b.address_of(name) for name in node.membership.names()}
+
+    node.advance(10)
+
+    assert not node.membership.live_keys()
+
+
 @pytest.mark.parametrize(
     ("bob_responds", "expected"), [(False, Status.DEAD), (True, Status.SUSPECT)]
 )
