@@ -25,12 +25,15 @@ class Reader:
         self.unsubscribe = self._watch.add(self._received.append)
 
     def put(self, *keys: str, value: bytes = b"1") -> None:
+        self.table.expire(0)  # Turn back the clock after ``expire_all``.
         for key in keys:
             self.table.store(row(key, value, expires_ms=10))
         self._changes.notify(self.table.take_changed())
 
     def expire_all(self) -> None:
-        while self.table.purge(10):
+        while self.table.live:
+            self.table.expire(10)
+            self.table.purge(10)
             self._changes.notify(self.table.take_changed())
 
     def read_page(self) -> list[tuple[str, bytes | None]]:
