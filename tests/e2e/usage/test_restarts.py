@@ -85,3 +85,13 @@ def test_stop_command_returns_once_the_node_has_released_its_directory(
     assert not is_locked(node.data_dir / DATA_DIR_LOCK)
     assert node.wait_for_exit() == 0
     assert node.output() == final_output
+
+
+def test_server_refuses_the_directory_of_a_node_that_had_a_key(lab: Lab) -> None:
+    data_dir = run_once_with_key(lab).data_dir
+
+    result = lab.run("gossipchat", "server", "run", f"--data={data_dir}")
+
+    assert result.returncode == 1
+    assert "belongs to a shared-key cluster" in result.stderr
+    assert (data_dir / "had-key").exists()

@@ -4,16 +4,23 @@ from collections import Counter
 
 import pytest
 
-from gossipchat.chat.core.events import Receipt, ReceiptChanged, ReceiptRequest
-from gossipchat.chat.delivery.receipts import SEARCHES_PER_ROUND
+from gossipchat.chat.core.events import (
+    AskForReceipts,
+    Receipt,
+    ReceiptChanged,
+    ReceiptRequest,
+)
+from gossipchat.chat.delivery.receipts import COPY_QUERY_INTERVAL, SEARCHES_PER_ROUND
 from gossipchat.gossip.effects import RequestCompleted
 from gossipchat.gossip.membership.events import SendPacket
+from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.routing.events import SendIfRoom
 from gossipchat.gossip.routing.paths import HOPS_PER_ATTEMPT
 from gossipchat.gossip.wire.datagrams import DatagramMessage, ReceiptQueryDatagram
 from gossipchat.gossip.wire.frames import Routed
 from gossipchat.gossip.wire.memberlist import decode
 from gossipchat.member.peer import Effect
+from gossipchat.node.machines import chat_of
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import send_messages, start_cluster
 
@@ -139,3 +146,47 @@ def test_search_for_paths_does_not_grow_with_the_number_of_silent_members() -> N
 
     # A hop gets a query over its link as well as over UDP.
     assert 0 < sent["n0"] <= links + 2 * SEARCHES_PER_ROUND * HOPS_PER_ATTEMPT
+
+
+def has_copies(node: SimulatedNode) -> bool:
+    """Return whether a flush would return."""
+    return not chat_of(node.running_peer).receipts.copies.unconfirmed()
+
+
+def restart_author_across_a_cut_link() -> SimulatedCluster:
+    """
+    Restart an author whose only copy is on a member that it cannot reach directly.
+
+    The receipt was lost, and the restart has ended the message's own queries.
+    """
+    cluster = SimulatedCluster(seed=0)
+    cluster.start("between", [], tags={KIND_TAG: MEMBER_KIND})
+    author = cluster.start("author", ["between"])
+    reader = cluster.start("reader", ["between"])
+    cluster.run(5)
+    cluster.say("author", "unconfirmed")
+    assert cluster.run_until(lambda: bool(reader.history()), 5)
+    cluster.crash("author")
+    cluster.partition(["author"], ["reader"])
+    cluster.run(1)
+    author.start()
+    assert not has_copies(author)
+    return cluster
+
+
+def test_search_for_copies_reaches_a_member_across_a_cut_link() -> None:
+    cluster = restart_author_across_a_cut_link()
+
+    assert cluster.run_until(lambda: has_copies(cluster.nodes["author"]), 30)
+
+
+def test_flush_across_a_cut_link_does_not_wait_for_the_next_search() -> None:
+    cluster = restart_author_across_a_cut_link()
+    author = cluster.nodes["author"]
+    cluster.run(1.5 * COPY_QUERY_INTERVAL)
+    assert not has_copies(author)
+
+    author.handle(AskForReceipts())
+    cluster.run(1)
+
+    assert has_copies(author)
