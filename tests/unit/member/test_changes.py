@@ -45,3 +45,16 @@ def test_member_that_has_left_or_yielded_its_name_is_not_reported_as_failed() ->
     for update in (left, renamed):
         changes = changes_at_succession(FIRST, update)
         assert changes == [Change(ChangeKind.JOINED, SECOND)]
+
+
+def test_member_whose_other_name_was_forgotten_fails_when_it_is_replaced() -> None:
+    reported: list[Change | MemberReaped] = []
+    tracker = ChangeTracker(reported.append)
+    fallback = replace(FIRST, name=NodeName("web-3131"))
+    tracker.member_updated(fallback)
+    tracker.member_updated(FIRST)
+    tracker.member_forgotten(fallback.name)
+
+    tracker.member_updated(SECOND)
+
+    assert Change(ChangeKind.FAILED, replace(FIRST, status=Status.DEAD)) in reported

@@ -1,7 +1,7 @@
 """Test when one member counts its store as loaded, and what it tells its neighbors."""
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import LinkLost, LinkMade
+from gossipchat.gossip.effects import LinkLost, LinkMade, StartTimer
 from gossipchat.gossip.kv.events import CopiesGivenUp, OpenRequest, SavedRows
 from gossipchat.gossip.kv.fetching import LoadReport
 from gossipchat.gossip.kv.loading import (
@@ -212,3 +212,18 @@ def test_seed_that_answers_late_still_gets_time_to_say_what_it_has() -> None:
     member.handle(LinkMade(BOB))
 
     assert member.machine.loading.state is LoadState.FETCHING
+
+
+def test_store_that_waits_for_its_seeds_keeps_checking_whether_they_have_ended() -> (
+    None
+):
+    """No event reports that the last seed has been tried."""
+    member = Member()
+    member.cluster.is_trying_seeds = True
+    member.handle(OpenRequest())
+    member.effects.clear()
+
+    pass_time(member, 1)
+
+    assert not is_loaded(member)
+    assert [timer.delay < 1 for timer in member.all_of(StartTimer)] == [True]

@@ -17,7 +17,7 @@ from gossipchat.gossip.effects import (
 )
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.delivery import MAX_MISSING_WRITES, STUCK_TIME, StuckCheck
-from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
+from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows, WriteRequest
 from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
 from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL, MAX_UNACKED_MEMORY
 from gossipchat.gossip.kv.rows import size_of
@@ -427,3 +427,17 @@ def test_flood_of_reports_causes_one_repair_and_is_not_all_remembered() -> None:
 
     assert sum(repairs) == 1
     assert len(check.stuck_since(STUCK_TIME)) == MAX_MISSING_WRITES
+
+
+@pytest.mark.parametrize("is_owned", [False, True])
+def test_leaving_member_waits_only_for_copies_of_values_that_outlive_it(
+    is_owned: bool,
+) -> None:
+    member = Member(ALICE)
+    member.machine.table.add_run(1)
+
+    member.handle(WriteRequest(request_id=1, key="key", value=b"v", is_owned=is_owned))
+    member.finish_save()
+
+    assert not is_flushed(member)
+    assert member.machine.is_handed_over(member.machine.last_write) is is_owned

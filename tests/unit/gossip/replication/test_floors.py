@@ -2,6 +2,7 @@
 
 from gossipchat.base.types import FeedId
 from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, FloorLearned
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.replication.events import LinkEnded, LinkOpened
 from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS
 from gossipchat.gossip.replication.machine import DIGEST_INTERVAL
@@ -10,6 +11,7 @@ from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have, Lack, Want
 from tests.unit.gossip.replication.builders import (
     FEED,
     ReplicationHarness,
+    author,
     feed_of,
     have,
     key,
@@ -137,3 +139,21 @@ def test_only_the_newest_floors_are_kept_and_passed_on() -> None:
     meet(node, 2)
 
     assert {item for _, item in passed_on(node)} == set(floors[-MAX_EMPTIED_FEEDS:])
+
+
+def test_floor_that_a_stored_entry_contradicts_does_not_replace_a_true_one() -> None:
+    node = ReplicationHarness(1, 2)
+    writer = author(1)
+    batches = [
+        writer.compose([Entry(order_key=10 * seq, wall_ms=0, kind="say", body=b"")])
+        for seq in range(1, 6)
+    ]
+    node.receive_batches(1, batches[-1])
+    node.receive(1, Lack((floor(3, order_key=30),)))
+
+    # Entry 9 cannot be older than entry 5.
+    node.receive(2, Lack((floor(9, order_key=40),)))
+
+    known = node.core.state.learned_floors.get(FEED)
+    assert known is not None
+    assert known.last == 3

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.gossip.effects import Publish
 from gossipchat.gossip.replication.events import JoinReported, LinkOpened
 from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have
 from tests.unit.gossip.replication.builders import (
@@ -77,3 +78,18 @@ def test_new_node_passes_on_only_the_history_from_before_the_other_join(
     )
 
     assert (offer.history, offer.earlier_history) == (history, earlier)
+
+
+def test_local_entry_that_joins_a_waiting_push_is_news_to_a_newcomer() -> None:
+    node = ReplicationHarness(1, push_burst=1)
+    node.advance(2)
+    pushed, held, news = make_batches(1, 3)
+    node.handle(Publish(pushed))
+    node.handle(Publish(held))
+    node.advance(0.02)
+    node.handle(Publish(news))
+    assert node.core.state.pacer.held[FEED].highest == news.last
+
+    offer = offer_to_newcomer(node, ms_since_join=10, hello_sent_at=node.now)
+
+    assert offer.history == held.last

@@ -553,3 +553,11 @@ def test_indirect_questions_go_through_the_members_after_our_own_key() -> None:
 
     others.sort(key=lambda each: (key_of(each.name) < key_of("me"), each.key))
     assert hops == [each.address for each in others]
+
+
+def test_relay_whose_link_is_silent_gives_way_to_one_whose_link_works() -> None:
+    node = laptop()
+
+    node.handle(LinkSilent(node.link_to("r1")))
+
+    assert node.hops(node.send(BOB)) == ["r2", "r1"]

@@ -12,6 +12,7 @@ from gossipchat.base.warnings import (
     WarningKind,
     WarningSeverity,
 )
+from gossipchat.member.monitoring.flapping import FLAP_COUNT
 from gossipchat.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
@@ -160,3 +161,21 @@ def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
     harness.problems.clear()
 
     assert notices.update(harness.status(started_ms=2)) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "is_held"),
+    [(warnings.MEMBER_CANNOT_STORE, True), (warnings.STORAGE_FAILING, False)],
+)
+def test_problem_that_keeps_returning_stays_listed_if_its_kind_asks_for_that(
+    kind: WarningKind, is_held: bool
+) -> None:
+    harness = Harness()
+
+    for _ in range(FLAP_COUNT):
+        harness.problems.append(kind.problem("the disk is full"))
+        harness.wait(5)
+        harness.problems.clear()
+        harness.wait(5)
+
+    assert harness.codes() == ([kind.code] if is_held else [])

@@ -1,5 +1,7 @@
 """Tests for the quota on unauthenticated connections."""
 
+import gc
+import weakref
 from collections.abc import Iterable
 from typing import cast
 
@@ -7,13 +9,26 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.task import Clock
 
+from gossipchat.base.errors import StalledError
 from gossipchat.base.types import Address
 from gossipchat.member.net.config import NetConfig
 from gossipchat.member.net.connections import NetContext, TcpConnection
+from gossipchat.member.net.newcomers import Newcomers
 from gossipchat.member.net.reactor import INodeReactor
 
 MEMBER_HOST = "203.0.113.1"
 OTHER_HOST = "203.0.113.2"
+
+
+def make_context() -> NetContext:
+    return NetContext(
+        reactor=cast(INodeReactor, Clock()),
+        config=NetConfig(max_unauthenticated_connections=16),
+        on_event=lambda event: None,
+        identity=Ed25519PrivateKey.generate(),
+        keyring=None,
+        label=b"",
+    )
 
 
 def surviving_connections(hosts: Iterable[str]) -> list[int]:
@@ -22,14 +37,7 @@ def surviving_connections(hosts: Iterable[str]) -> list[int]:
 
     Return the indexes of the connections that were not evicted.
     """
-    net = NetContext(
-        reactor=cast(INodeReactor, Clock()),
-        config=NetConfig(max_unauthenticated_connections=16),
-        on_event=lambda event: None,
-        identity=Ed25519PrivateKey.generate(),
-        keyring=None,
-        label=b"",
-    )
+    net = make_context()
     net.record_member_address(Address(MEMBER_HOST, 7946))
     for index, host in enumerate(hosts):
         connection = TcpConnection(net, Address(host, port=index))
@@ -80,3 +88,21 @@ def test_connection_flood_from_a_members_address_does_not_evict_a_newcomer() -> 
     survivors = surviving_connections([OTHER_HOST, *[MEMBER_HOST] * 99])
 
     assert survivors == [0, *range(85, 100)]
+
+
+def test_seed_forgets_the_connection_of_a_newcomer_that_it_has_answered() -> None:
+    net = make_context()
+    newcomers = Newcomers(net)
+    connection = TcpConnection(net, Address(OTHER_HOST, 7946))
+    connection.outcome.addErrback(lambda failure: None)
+    answers: list[None] = []
+    newcomers.add(connection, lambda: answers.append(None))
+    assert answers
+
+    connection.abort(StalledError("the newcomer has gone"))
+    newcomers.remove(connection)
+
+    reference = weakref.ref(connection)
+    del connection
+    gc.collect()
+    assert reference() is None

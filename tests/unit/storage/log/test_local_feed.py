@@ -5,10 +5,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Author, FeedEnd, Segment, branch_of
 from gossipchat.storage.log.local_feed import MAX_ALARMS
+from gossipchat.team.person import AccountId
 from tests.unit.storage.builders import (
     ANN,
     BOB,
@@ -17,6 +19,7 @@ from tests.unit.storage.builders import (
     make_author,
     make_entry,
     open_storage,
+    persist_request,
 )
 
 
@@ -185,3 +188,17 @@ def test_feed_is_abandoned_unless_it_ends_with_the_last_local_batch(
     change(storage)
 
     assert storage.restart().local_end is None
+
+
+def test_write_of_a_hosted_device_keeps_the_feed_of_an_idle_host_in_use(
+    storage: BlockingStorage,
+) -> None:
+    """Otherwise each restart of a server would give all of its devices new feeds."""
+    day_ms = 86_400_000
+    own = storage.write("hello", is_local=True)
+    request = persist_request(make_author(BOB).compose([make_entry()]), is_local=True)
+    hosted = replace(request.batches[0], account=AccountId("ab"))
+
+    storage.persist(replace(request, batches=(hosted,), arrived_ms=WALL + 20 * day_ms))
+
+    assert storage.restart(wall_ms=WALL + 40 * day_ms).local_end == FeedEnd.of(own)

@@ -535,3 +535,23 @@ def test_greeting_for_a_dead_member_is_split_if_it_does_not_fit_in_a_packet() ->
     assert effects.sent(Suspect, to=BOB)
     for packet in effects.of(events.SendPacket):
         assert sum(map(len, packet.parts)) <= 520
+
+
+@pytest.mark.parametrize("returning", [(BOB,), (BOB, EVE)])
+def test_lists_are_compared_only_with_a_member_that_returns_alone(
+    returning: tuple[NodeName, ...],
+) -> None:
+    """If several return together, another node has compared lists already."""
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(*returning)
+    node.unresponsive.update(map(b.address_of, returning))
+    node.receive(*(dead(name, by=ME) for name in returning))
+    node.advance(60)
+    assert {node.status(name) for name in returning} == {Status.DEAD}
+    node.effects.clear()
+
+    node.receive_frame(PEER, alive_claims(*returning, incarnation=2))
+    node.advance(1)
+
+    streams = node.effects.of(events.OpenStream)
+    has_compared = any(isinstance(each.message, PushPull) for each in streams)
+    assert has_compared == (len(returning) == 1)
