@@ -58,6 +58,8 @@ RESPONDING_AGAIN = "Your node is responding again."
 LOCK = "🔒"
 """The symbol that marks a private room."""
 
+INDIRECT_LABEL = "via others"
+
 INTERNAL_TAGS = ("gc", "gc-route", "gc-run")
 """The Serf tags that carry a node's identity and route. People do not see them."""
 
@@ -508,19 +510,18 @@ def members_table(members: list[schema.MemberInfo]) -> list[str]:
     return format_table(("NAME", "STATUS", "ADDRESS", "RTT", "TAGS"), rows)
 
 
-def format_member_change(member: schema.MemberInfo) -> str:
-    """Format one update from ``members --follow``."""
-    name = _member_label(member)
-    status = _status_label(member.status)
+def format_member_state(member: schema.MemberInfo) -> str:
+    """Format a member for ``members --follow``, without the time."""
     location = "(relayed)" if member.relayed else f"at {member.address}"
-    time = f"{format_time(member.time, with_seconds=True)} " if member.time else ""
-    line = f"{time}{name} {location}: {status}"
+    line = f"{_member_label(member)} {location}: {_status_label(member.status)}"
+    if member.route == "indirect":
+        line += f", {INDIRECT_LABEL}"
     tags = format_tags(member.tags)
     return f"{line} ({escape_controls(tags)})" if tags else line
 
 
 def format_location(member: schema.MemberInfo) -> str:
-    """Format a member's address, and how it is reached if that is not by plain UDP."""
+    """Format a member's address, and how it is reached if that is not directly."""
     # The address of a relayed member is only a name, so it would tell people nothing.
     address = "relayed" if member.relayed else member.address
     if member.status in ("dead", "left"):
@@ -528,12 +529,14 @@ def format_location(member: schema.MemberInfo) -> str:
     match member.route:
         case "relay":
             return f"{address} via {list_names(member.via)}"
-        case "link":
-            return f"{address}, direct link"
+        case "indirect":
+            return f"{address}, {INDIRECT_LABEL}"
+        case "link" if member.relayed:
+            return "connected to this node"
         case "lan":
-            return f"{address}, same LAN"
+            return "on this LAN"
         case "none":
-            return f"{address}, no route"
+            return "no relay connected" if member.relayed else f"{address}, no route"
     return address
 
 

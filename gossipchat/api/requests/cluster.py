@@ -86,14 +86,15 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     identifies it, and cannot be dialed."""
     route: str
     """How this node's packets reach the member: ``direct`` (UDP), ``link``, ``lan`` (a
-    relayed member on the same LAN), ``relay`` or ``none``."""
+    relayed member on the same LAN), ``relay``, ``indirect`` (it answers only through
+    others) or ``none``."""
     via: tuple[str, ...]
     """The relays on that route. For this node itself, its own relays."""
     status: Stable[str]
     """``alive``, ``suspect``, ``dead`` or ``left``. A 1.x release never adds values."""
     incarnation: int
     rtt_ms: Stable[float | None]
-    """The round-trip time, or None until it has been measured."""
+    """The round-trip time, or None if it is unmeasured or there is no direct path."""
     tags: Stable[dict[str, str]]
     since: Stable[IsoTime]
     """When the status last changed."""
@@ -104,10 +105,6 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     """When the change was seen, or None in the initial list."""
     is_server: bool = False
     """Whether the member is one of the team's servers."""
-    parent: str | None = None
-    """The neighbor through which this node gets the member's messages: its parent in
-    that member's broadcast tree. None until a message has arrived over a link that is
-    still open. A stream does not report changes of the parent."""
     has_seen_go: bool = False
     """Whether this node was running and awake when the member died or left. Otherwise,
     ``since`` may tell only when it noticed."""

@@ -59,6 +59,8 @@ class Member(Struct, frozen=True):
     versions: tuple[int, ...] = OUR_VSN
     """The lowest, highest and current version of memberlist's protocol that the member
     supports, followed by the same for Serf's."""
+    is_indirect: bool = False
+    """Whether the member answers this node's pings only through other members."""
 
     @property
     def is_live(self) -> bool:
@@ -445,7 +447,7 @@ class Reachability(Struct, frozen=True):
 
 
 class MemberChanged(Struct, frozen=True):
-    """A member was added, or its status, address, identity key or tags changed."""
+    """A member was added, or its status, address, path, key or tags changed."""
 
     member: Member
     previous: Member | None

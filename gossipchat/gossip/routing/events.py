@@ -33,6 +33,8 @@ class RouteKind(Enum):
     """Directly to a relayed member on this node's own network."""
     RELAY = "relay"
     """Through other members."""
+    INDIRECT = "indirect"
+    """Not at all, but the member answers the pings that others send on our behalf."""
     NONE = "none"
 
 

@@ -191,6 +191,8 @@ class Routing:
 
     def route_to(self, member: Member, now: float) -> Route:
         """Describe how this node reaches a member, or how members reach this node."""
+        if member.is_indirect:
+            return Route(RouteKind.INDIRECT)
         if member.key == self.state.key and self.is_relayed:
             via = self.relay_names()
             return Route(RouteKind.RELAY if via else RouteKind.NONE, via=via)

@@ -175,6 +175,19 @@ def test_printed_commands_join_a_second_host_and_show_its_failure_and_return(
         chat.wait_for(f"{name[-20:]}> hello")  # A nick cannot hold a long host name.
         watch.wait_for(name)
 
+        helper = wired.start("helper", *OPEN, "--seed", f"{laptop.ip}:9000")
+        for host in (laptop, desk):
+            host.wait_until_healthy_with(f"{laptop.ip}:9000", address, helper.address)
+        wired.partition(["laptop"], ["desk"])
+        watch.wait_for(": alive, via others")
+        table = laptop.check("gossipchat members").stdout
+        assert re.search(f"{address}, via others +-", table)
+        wired.heal()
+        wired.wait_for(
+            lambda: "via others" not in laptop.check("gossipchat members").stdout,
+            "the direct path is back",
+        )
+
         os.kill(int((desk.home / "twistd.pid").read_text()), signal.SIGKILL)
         chat.wait_for(f"{name} failed")
         watch.wait_for(": dead")

@@ -190,7 +190,11 @@ def test_table_columns_are_aligned_by_display_width() -> None:
         (False, "direct", "alive", "10.0.0.1:7946"),
         (False, "relay", "alive", "10.0.0.1:7946 via a and b"),
         (True, "relay", "alive", "relayed via a and b"),
-        (True, "lan", "alive", "relayed, same LAN"),
+        (True, "lan", "alive", "on this LAN"),
+        (True, "link", "alive", "connected to this node"),
+        (False, "link", "alive", "10.0.0.1:7946"),
+        (True, "none", "alive", "no relay connected"),
+        (False, "indirect", "alive", "10.0.0.1:7946, via others"),
         (True, "relay", "dead", "relayed"),
     ],
 )

@@ -24,8 +24,9 @@ from gossipchat.client.formatting import (
     format_health_problems,
     format_info,
     format_log_record,
-    format_member_change,
+    format_member_state,
     format_status,
+    format_time,
     members_table,
 )
 
@@ -130,9 +131,35 @@ def members(
     include = _member_filter(status, tags, name)
     request = schema.MembersRequest(follow=follow)
     if follow:
-        session.print_stream(request, format_member_change, include)
+        _follow_members(session, request, include)
     else:
         session.print_table(request, members_table, include)
+
+
+def _follow_members(
+    session: NodeSession,
+    request: schema.MembersRequest,
+    matches: Callable[[schema.MemberInfo], bool],
+) -> None:
+    """Print a line for each visible change, which one of an internal tag is not."""
+    shown: dict[str, str] = {}
+
+    def include(member: schema.MemberInfo) -> bool:
+        if matches(member):
+            return True
+        shown.pop(member.name, None)  # It is news when the member matches again.
+        return False
+
+    def format_change(member: schema.MemberInfo) -> str | None:
+        line = format_member_state(member)
+        if shown.get(member.name) == line:
+            return None
+        shown[member.name] = line
+        if member.time is None:
+            return line
+        return f"{format_time(member.time, with_seconds=True)} {line}"
+
+    session.print_stream(request, format_change, include)
 
 
 @command(CLUSTER, example="gossipchat cluster info --json", aliases=["info"])

@@ -104,7 +104,7 @@ def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
 def slow_path_timeout(state: MembershipState, member: MemberRecord) -> float:
     """Return a member's ack timeout if its path is slow or relayed, and otherwise 0."""
     rtt = expected_rtt(state, member) or 0.0
-    if _is_relayed(state, member):
+    if is_relayed(state, member):
         return min(_with_margin(rtt) + RELAY_ALLOWANCE, MAX_ACK_TIMEOUT)
     if rtt > MAX_FAST_RTT:
         return min(_with_margin(rtt), MAX_ACK_TIMEOUT)
@@ -144,7 +144,8 @@ def _with_margin(rtt: float) -> float:
     return rtt + min(rtt, MAX_MARGIN)
 
 
-def _is_relayed(state: MembershipState, member: MemberRecord) -> bool:
+def is_relayed(state: MembershipState, member: MemberRecord) -> bool:
+    """Return whether either end of the path to a member is relayed."""
     return member.address.is_relayed or state.local.address.is_relayed
 
 

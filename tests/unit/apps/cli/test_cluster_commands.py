@@ -54,7 +54,7 @@ async def test_members_command_prints_a_table_without_the_identity_tag(
     members = (await run_on(served, "members", "--json")).rows
     fields = (
         "name id address relayed route via status incarnation rtt_ms tags since cause"
-        " time is_server parent has_seen_go"
+        " time is_server has_seen_go"
     )
     assert [set(member) for member in members] == [set(fields.split())] * 2
 
@@ -98,6 +98,24 @@ async def test_members_command_with_follow_prints_the_list_and_then_each_change(
     assert [bool(row["time"]) for row in follower.rows] == [False, True, True]
     assert await follower.interrupt() == 130
     assert follower.errors == b""
+
+
+@pytest.mark.full
+async def test_members_command_with_follow_prints_only_visible_changes(
+    served: ServedNode,
+) -> None:
+    follower = start_on(served, "members", "--follow")
+    await follower.wait_for_lines(1)
+    bob = FakeNode.make_member("bob")
+
+    served.node.update_member(bob)
+    await follower.wait_for_lines(2)
+    served.node.update_member(replace(bob, tags={**bob.tags, "gc-run": "2"}))
+    served.node.update_member(FakeNode.make_member("carol"))
+    await follower.wait_for_lines(3)
+
+    assert "carol" in follower.lines[2]
+    assert await follower.interrupt() == 130
 
 
 async def test_reachability_command_fails_if_a_member_does_not_respond(

@@ -40,6 +40,7 @@ export function Ring({ devices, linked, holders, figure, caption }) {
   });
   const links = places
     .filter(({ device }) => isConnected(device) && linked.includes(device.name))
+    .filter(({ device }) => device.member?.route !== "indirect")
     .filter(({ angle }) => Math.abs(angle) > step + 1)
     .map(
       ({ angle }) => html`<path class="chord" d=${chordPath(RADIUS, 0, angle, RADIUS * 0.8)} />`,
@@ -110,6 +111,7 @@ export function DeviceLabel({ device }) {
  * @param {Device} device
  */
 export function routeLabel(device) {
+  if (isConnected(device) && device.member?.route === "indirect") return "via others";
   return relaysOf(device).length > 0 ? "relayed" : null;
 }
 

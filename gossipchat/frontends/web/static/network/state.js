@@ -146,7 +146,7 @@ export function relaysOf({ state, member }) {
 
 /**
  * Reload the members on the screen, and some that the node may have forgotten. The stream reports
- * neither new latencies and routes nor forgotten members.
+ * neither new latencies and relays nor forgotten members.
  *
  * @param {string[]} shown
  */
