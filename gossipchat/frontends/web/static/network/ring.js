@@ -39,12 +39,13 @@ export function Ring({ devices, linked, holders, figure, caption }) {
     return html`<path class=${arcClass(device, next)} d=${arcPath(RADIUS, angle, angle + step)} />`;
   });
   const links = places
-    .filter(({ device }) => isConnected(device) && linked.includes(device.name))
-    .filter(({ device }) => device.member?.route !== "indirect")
+    .filter(({ device }) => isConnected(device))
+    .filter(({ device }) => isIndirect(device) || linked.includes(device.name))
     .filter(({ angle }) => Math.abs(angle) > step + 1)
-    .map(
-      ({ angle }) => html`<path class="chord" d=${chordPath(RADIUS, 0, angle, RADIUS * 0.8)} />`,
-    );
+    .map(({ device, angle }) => {
+      const className = isIndirect(device) ? "arc relayed" : "chord";
+      return html`<path class=${className} d=${chordPath(RADIUS, 0, angle, RADIUS * 0.8)} />`;
+    });
   const dotRadius = Math.max(1, Math.min(7, (RADIUS * 2.4) / places.length));
   const dots = (isLabeled ? [] : places).map(({ device, angle }) => {
     const { x, y } = pointAt(RADIUS, angle);
@@ -54,6 +55,7 @@ export function Ring({ devices, linked, holders, figure, caption }) {
   });
   const labeled = isLabeled ? places : [];
   const unnamed = isLabeled ? [] : devices.filter((device) => !isConnected(device));
+  const indirect = isLabeled ? [] : devices.filter(isIndirect);
   const hasLabelBelow = labeled.some(({ angle }) => Math.abs(angle) > 170);
 
   return html`<div
@@ -65,6 +67,7 @@ export function Ring({ devices, linked, holders, figure, caption }) {
     <div class="ring-center ${devices.length > MAX_DOTS ? "long" : ""}"><b>${figure}</b>${caption}</div>
     ${labeled.map((place) => html`<${RingDevice} ...${place} holders=${holders} />`)}
   </div>
+  ${indirect.length > 0 && html`<p class="ring-missing small dim">Via others: ${formatNames(indirect.map(shortName))}</p>`}
   ${unnamed.length > 0 && html`<p class="ring-missing small dim">Missing: ${formatNames(unnamed.map(shortName))}</p>`}`;
 }
 
@@ -105,13 +108,18 @@ export function DeviceLabel({ device }) {
     ${name !== person.nick && html`<bdi class="dim">${safeName(name)}</bdi>`}`;
 }
 
+/** @param {Device} device */
+function isIndirect(device) {
+  return isConnected(device) && device.member?.route === "indirect";
+}
+
 /**
  * Describe an indirect route to a device, or return null.
  *
  * @param {Device} device
  */
 export function routeLabel(device) {
-  if (isConnected(device) && device.member?.route === "indirect") return "via others";
+  if (isIndirect(device)) return "via others";
   return relaysOf(device).length > 0 ? "relayed" : null;
 }
 
@@ -160,7 +168,10 @@ function arrange([local, ...others]) {
  */
 function arcClass(from, to) {
   if (!isConnected(from) || !isConnected(to)) return "arc broken";
-  return routeLabel(from) || routeLabel(to) ? "arc relayed" : "arc";
+  // This node knows only of its own cut links.
+  const isCut = (from.isLocal && isIndirect(to)) || (to.isLocal && isIndirect(from));
+  const isRelayed = relaysOf(from).length > 0 || relaysOf(to).length > 0;
+  return isCut || isRelayed ? "arc relayed" : "arc";
 }
 
 /** @param {number} angle */
