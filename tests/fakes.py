@@ -159,6 +159,9 @@ class FakeMember(InlineMember):
     def route_to(self, member: Member) -> Route:
         return Route(RouteKind.DIRECT)
 
+    def parent_for(self, member: Member) -> NodeName | None:
+        return None
+
     def changed_ms(self, member: Member) -> int:
         """Interpret ``member.changed_at`` as seconds relative to ``wall_ms``."""
         return self._node.wall_ms + round(member.changed_at * 1000)

@@ -105,6 +105,10 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     """When the change was seen, or None in the initial list."""
     is_server: bool = False
     """Whether the member is one of the team's servers."""
+    parent: str | None = None
+    """The neighbor through which this node gets the member's messages: its parent in
+    that member's broadcast tree. None until a message has arrived over a link that is
+    still open. A stream does not report changes of the parent."""
     has_seen_go: bool = False
     """Whether this node was running and awake when the member died or left. Otherwise,
     ``since`` may tell only when it noticed."""

@@ -22,7 +22,7 @@ MESSAGE_FIELDS = (
 )
 MEMBER_FIELDS = (
     "name id address relayed route via status incarnation rtt_ms tags since cause time"
-    " is_server has_seen_go"
+    " is_server parent has_seen_go"
 )
 
 

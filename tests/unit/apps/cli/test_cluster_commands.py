@@ -54,7 +54,7 @@ async def test_members_command_prints_a_table_without_the_identity_tag(
     members = (await run_on(served, "members", "--json")).rows
     fields = (
         "name id address relayed route via status incarnation rtt_ms tags since cause"
-        " time is_server has_seen_go"
+        " time is_server parent has_seen_go"
     )
     assert [set(member) for member in members] == [set(fields.split())] * 2
 
