@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat import Cluster
 from testbed.lab import Lab
 from tests.e2e.usage.examples import EXAMPLES, REGISTRY_EXAMPLE, Program
 
@@ -159,6 +160,29 @@ def test_audit_log_recorders_get_every_line_once_despite_a_kill(lab: Lab) -> Non
 
     wait_for_lines("a", 6)
     wait_for_lines("b", 6)
+
+
+def test_cache_in_the_how_to_drops_a_key_that_changed_before_the_worker_joined(
+    lab: Lab,
+) -> None:
+    """A new worker whose seed is down already serves requests, and fills its cache."""
+    guide = EXAMPLES.parent / "how-to" / "send-durable-broadcasts.md"
+    _, program = re.findall(r"```python\n(.*?)```", guide.read_text("utf-8"), re.DOTALL)
+    program = program.replace("127.0.0.1", lab.host)
+    program = program.replace('"worker-1"', repr(str(lab.home / "worker")))
+    script = lab.home / "cache.py"
+    script.write_text(program, encoding="utf-8")
+
+    with Cluster(data=lab.home / "writer", broadcasts=True) as writer:
+        worker = runpy.run_path(str(script))
+        try:
+            worker["cache"]["user/7"] = b"old"
+            writer.broadcast(b"user/7", topic="invalidate")
+            worker["cluster"].join(str(writer.address))
+
+            lab.wait_for(lambda: not worker["cache"], "the key is invalidated")
+        finally:
+            worker["cluster"].abort()
 
 
 def test_recycled_web_worker_takes_over_a_free_slot_with_its_broadcasts(
