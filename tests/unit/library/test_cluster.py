@@ -241,6 +241,25 @@ def test_callback_that_falls_behind_misses_items_and_then_recovers() -> None:
     assert received == [*range(MAX_UNREAD), -1]
 
 
+def test_callback_that_raises_a_cancellation_still_asks_for_more_items() -> None:
+    requests: list[None] = []
+
+    async def read_canceled_future() -> None:
+        canceled = asyncio.get_running_loop().create_future()
+        canceled.cancel()
+        queue = CallbackQueue[asyncio.Future[None]](
+            asyncio.Future.result,
+            asyncio.get_running_loop,
+            on_empty=lambda: requests.append(None),
+        )
+        queue.put(canceled)
+        await asyncio.sleep(0)
+
+    asyncio.run(read_canceled_future())
+
+    assert len(requests) == 1
+
+
 # --- Query handlers -------------------------------------------------------------------
 
 
