@@ -16,7 +16,7 @@ pytestmark = pytest.mark.processes
 TIMEOUT = 60.0
 
 PRELUDE = """
-import asyncio, multiprocessing, queue, signal, sys, threading
+import asyncio, multiprocessing, queue, signal, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor, wait
 from gossipchat import AsyncCluster, Cluster, leave_on_sigterm
 
@@ -114,6 +114,21 @@ worker.start()
 signal.sigwait([signal.SIGTERM])
 worker.terminate()
 worker.join()
+""",
+    "member-that-starts-later": """
+signals = []
+signal.signal(signal.SIGTERM, lambda number, frame: signals.append(number))
+leave_on_sigterm()
+cluster = Cluster(**options)
+changes = cluster.changes()
+print("working")
+while not signals:
+    time.sleep(0.01)
+store = cluster.start().kv()
+list(changes)
+assert cluster.gone() is None
+assert not any(cluster.owns(str(job)) for job in range(100))
+clean_up()
 """,
     "later-iterator-and-callback": """
 def open_iterator(number, frame):
