@@ -11,28 +11,16 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.status import NodeStatus
 from gossipchat.gossip.membership.events import KeysResult, QueryReply, Reachability
-from gossipchat.library.argument_checks import (
-    checked_payloads,
-    public_api,
-)
+from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcast_call import BroadcastCall
 from gossipchat.library.broadcast_message import BroadcastMessage
 from gossipchat.library.futures import LockFreeFuture, to_asyncio
 from gossipchat.library.key_value_store import BaseStore, load_store
 from gossipchat.library.operations import WAIT_TIMEOUT
-from gossipchat.library.queries import (
-    IncomingQuery,
-    Response,
-)
-from gossipchat.library.subscriptions import (
-    AsyncSubscription,
-    PagedSource,
-)
+from gossipchat.library.queries import IncomingQuery, Response
+from gossipchat.library.subscriptions import AsyncSubscription, PagedSource
 from gossipchat.library.threaded_cluster import ThreadedCluster
-from gossipchat.member.async_utils import (
-    Unsubscribe,
-    Watchers,
-)
+from gossipchat.member.async_utils import Unsubscribe, Watchers
 from gossipchat.member.changes import Change, UserEvent
 from gossipchat.member.kv_watch import KeyChange
 
@@ -264,8 +252,8 @@ class AsyncCluster(ThreadedCluster):
         return AsyncSubscription(
             source.add,
             self._lifecycle.stop_notice,
-            self._check_process,
             self._requester(source),
+            self._check_process,
         )
 
 
