@@ -14,7 +14,7 @@ from gossipchat.gossip.membership.events import KeysResult, QueryReply, Reachabi
 from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcast_call import BroadcastCall
 from gossipchat.library.broadcast_message import BroadcastMessage
-from gossipchat.library.futures import LockFreeFuture, to_asyncio
+from gossipchat.library.futures import LockFreeFuture, running_loop, to_asyncio
 from gossipchat.library.key_value_store import BaseStore, load_store
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import IncomingQuery, Response
@@ -57,7 +57,12 @@ class AsyncCluster(ThreadedCluster):
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
-        if not self._thread.is_inherited:
+        if self._thread.is_inherited:
+            return
+        if running_loop() is None:
+            # Python is discarding a coroutine whose loop has stopped, as after Ctrl-C.
+            self._thread.request_leave()
+        else:
             await self.leave()
 
     async def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:

@@ -605,6 +605,28 @@ class AsyncioTests(ThreadedTestCase):
         with self.raises(UsageError, "no callback would run"):
             cluster.subscribe(note_loop)
 
+    def test_member_leaves_when_its_coroutine_is_discarded_outside_the_loop(
+        self,
+    ) -> None:
+        cluster = AsyncCluster()
+
+        async def run_until_interrupted() -> None:
+            async with cluster:
+                loop.stop()
+                await loop.create_future()
+
+        loop = asyncio.new_event_loop()
+        coroutine = run_until_interrupted()
+        task = loop.create_task(coroutine)
+        loop.run_forever()
+
+        coroutine.close()
+
+        self.assertIsNone(loop.run_until_complete(cluster.gone()))
+        task.cancel()
+        loop.run_until_complete(asyncio.gather(task, return_exceptions=True))
+        loop.close()
+
     def test_canceling_start_does_not_stop_the_member(self) -> None:
         async def cancel_start() -> None:
             cluster = AsyncCluster(listen="localhost:0")
