@@ -1,6 +1,7 @@
 """A node's status, as both the library and the client API report it."""
 
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from msgspec import field
 from msgspec.structs import replace
@@ -8,7 +9,12 @@ from msgspec.structs import replace
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName, Result
-from gossipchat.base.warnings import WENT_OFFLINE
+from gossipchat.base.warnings import (
+    MEMBERS_DEAD,
+    PARTITION,
+    SERVER_UNREACHABLE,
+    WENT_OFFLINE,
+)
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
@@ -186,11 +192,21 @@ class NodeStatus(Result, frozen=True, kw_only=True):
         return replace(self, warnings=warnings, healthy=is_healthy)
 
 
+def offline_members(status: NodeStatus) -> list[str]:
+    """Return the dead members, without those that a warning already names."""
+    named = {
+        name for each in status.warnings if _is_absence(each) for name in each.members
+    }
+    return [name for name in status.unreachable if name not in named]
+
+
 class WarningNotices:
     """Tell a client that can only append when each warning begins and ends."""
 
     def __init__(self) -> None:
         self._shown: dict[str, StatusWarning] = {}
+        self._announced: dict[str, StatusWarning] = {}
+        """For each shown warning, the one whose line the reader has for it."""
         self._started_ms = 0
 
     def update(
@@ -210,21 +226,31 @@ class WarningNotices:
         self._started_ms = status.started_ms
         previous = {} if has_restarted else self._shown
         listed = status.warnings if shown is None else shown
-        self._shown = {each.id: each for each in listed if not _is_everyday(each)}
-        new = [
-            each.line
-            for id, each in self._shown.items()
-            if id not in previous or _has_spread(previous[id], each)
-        ]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
+        announced = self._announced
+        self._announced = {}
+        self._shown = {}
+        new = []
+        for each in filterfalse(_is_everyday, listed):
+            replaced = (announced[old.id] for old in ended)
+            told = next((old for old in replaced if _covers(old, each)), None)
+            if each.id in previous and not _has_spread(previous[each.id], each):
+                told = announced[each.id]
+            if told is None:
+                if _is_provisional(each, status):
+                    continue
+                new.append(each.line)
+            self._shown[each.id] = each
+            self._announced[each.id] = told or each
         # An outage's warning also ends when another one takes its place.
         is_replaced = any(
             each.is_outage and id not in previous for id, each in self._shown.items()
         )
         resolved = [
-            f"Resolved: {each.summary}."
+            f"Resolved: {announced[each.id].summary}."
             for each in ended
+            if announced[each.id] not in self._announced.values()
             if not (each.is_outage and is_replaced)
             # A node that has slept, or reconnected, no longer claims to know why.
             if not (each.members and {*each.members} <= {*status.unreachable})
@@ -235,6 +261,27 @@ class WarningNotices:
 def _is_everyday(warning: StatusWarning) -> bool:
     """Return whether a warning is worth a place in a list, but not an interruption."""
     return warning.is_quiet and warning.severity is WarningSeverity.INFO
+
+
+def _is_absence(warning: StatusWarning) -> bool:
+    kinds = (PARTITION, SERVER_UNREACHABLE, MEMBERS_DEAD)
+    return bool(warning.members) and any(warning.code == each.code for each in kinds)
+
+
+def _is_provisional(warning: StatusWarning, status: NodeStatus) -> bool:
+    """Return whether "on and off" is about to give way to who is missing now."""
+    is_series = warning.code == SERVER_UNREACHABLE.code and not warning.is_separation
+    return is_series and not {*warning.members}.isdisjoint(status.unreachable)
+
+
+def _covers(before: StatusWarning, after: StatusWarning) -> bool:
+    """
+    Return whether a warning only continues the outage that another has announced.
+
+    The node's warning changes as members return one by one, and with each drop of a
+    flapping uplink. A banner is replaced, but lines would pile up.
+    """
+    return _is_absence(before) and _is_absence(after) and not _has_spread(before, after)
 
 
 def _has_spread(before: StatusWarning, after: StatusWarning) -> bool:

@@ -1,6 +1,6 @@
 """Format counts, lists, sizes and durations for people to read."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from gossipchat.base.types import escape_invisible
 
@@ -28,6 +28,17 @@ def join_with_and(names: Sequence[str], limit: int | None = 6) -> str:
     if len(names) < 2:
         return "".join(names)
     return f"{', '.join(names[:-1])} and {names[-1]}"
+
+
+def say_that(names: Collection[str], state: str) -> str:
+    """Write "cara is offline", or "The server hub and wren are unreachable"."""
+    verb = "is" if len(names) == 1 else "are"
+    return start_sentence(f"{list_names(names)} {verb} {state}")
+
+
+def start_sentence(text: str) -> str:
+    """Capitalize a leading "the". A name keeps its case, because it is typed so."""
+    return f"The{text[3:]}" if text.startswith("the ") else text
 
 
 def format_size(size: int) -> str:

@@ -40,7 +40,7 @@ class ChatConfig:
     limit off too."""
 
     user_grace: float = field(default=30.0, metadata={"least": 0})
-    """Seconds for which the people on a dead node stay listed as unreachable."""
+    """Seconds for which the people on a dead node keep their presence."""
 
     server_grace: float = field(default=60.0, metadata={"least": 0})
     """Seconds for which a server must be unreachable before this node notifies its

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
@@ -19,6 +19,7 @@ from itertools import accumulate
 from msgspec.structs import asdict, replace
 
 from gossipchat.api import schema
+from gossipchat.base.status import offline_members
 from gossipchat.base.types import NOTICEABLE_DELAY_MS, escape_invisible
 from gossipchat.base.wording import (
     format_duration,
@@ -264,7 +265,7 @@ def _format_activity(partition: schema.PartitionInfo) -> str:
 
 
 def format_moment(moment: schema.OutageMoment) -> str:
-    """Format the loss or return of contact, as in ``12:03 == Lost contact with bo``."""
+    """Format an outage's start or end, as in ``12:03 == bo became unreachable``."""
     return f"{format_time(moment.time)} == {escape_controls(moment.text)}"
 
 
@@ -396,12 +397,15 @@ def rooms_table(rooms: list[schema.RoomInfo]) -> list[str]:
 # --- People ---------------------------------------------------------------------------
 
 
-def people_table(people: list[schema.PersonInfo]) -> list[str]:
+def people_table(
+    people: list[schema.PersonInfo],
+    availability: Callable[[schema.PersonInfo], str] | None = None,
+) -> list[str]:
     """Format a list of people as a table. In a team, each device has a row."""
     is_team = any(person.role is not None for person in people)
     rows: list[tuple[str, ...]] = []
     for person in people:
-        status = format_availability(person) or "online"
+        status = (availability or format_availability)(person) or "online"
         identity = (escape_invisible(person.nick), person.name, status)
         notes = format_person_notes(person)
         if not is_team:
@@ -446,7 +450,7 @@ def format_person_change(person: schema.PersonInfo) -> str:
     nick = escape_invisible(person.nick)
     if person.is_removed:
         return f"{nick} is no longer here"
-    if not person.online:
+    if not person.reachable:
         return f"{nick} is offline"
     node = escape_invisible(person.node or "")
     rooms = escape_controls(" ".join(person.rooms)) or "no rooms"
@@ -455,15 +459,10 @@ def format_person_change(person: schema.PersonInfo) -> str:
 
 
 def format_availability(person: schema.PersonInfo) -> str:
-    """Explain why a person may not respond, as in ``away: lunch, unreachable``."""
-    if not person.online:
-        return "offline"
-    reasons = []
-    if person.away is not None:
-        reasons.append(f"away: {person.away}")
+    """Explain why a person may not respond, as in ``away: lunch``."""
     if not person.reachable:
-        reasons.append("unreachable")
-    return ", ".join(reasons)
+        return "offline"
+    return "" if person.away is None else f"away: {person.away}"
 
 
 def format_person_notes(person: schema.PersonInfo) -> str:
@@ -569,7 +568,8 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     member_counts = [
         f"{count} {_status_label(state)}"
         for state, count in status.members.items()
-        if count
+        # The dead are named below, by a warning or as offline.
+        if count and state != "dead"
     ]
     missing_count = sum(status.behind.values())
     disk_state = "ok" if status.storage.ok else "FAILING"
@@ -596,8 +596,8 @@ def format_status(status: schema.NodeStatus) -> list[str]:
         rows.append(("metrics", frontends["metrics"]))
     if status.proxy:
         rows.append(("proxy", status.proxy))
-    if status.unreachable:
-        rows.append(("unreachable", _format_unreachable(status.unreachable)))
+    if offline := offline_members(status):
+        rows.append(("offline", _format_offline(offline)))
     if status.healthy:
         rows.append(("healthy", _format_healthy(status)))
     for warning in status.warnings:
@@ -615,7 +615,7 @@ def _format_healthy(status: schema.NodeStatus) -> str:
     return "messages are getting through" if status.links else "no links to others"
 
 
-def _format_unreachable(names: Sequence[str], limit: int = 10) -> str:
+def _format_offline(names: Sequence[str], limit: int = 10) -> str:
     if len(names) <= limit:
         return ", ".join(names)
     return f"{list_names(names)}; `gossipchat members` lists them"

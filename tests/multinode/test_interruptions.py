@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.base.status import WarningNotices
 from gossipchat.base.types import Address, relayed_address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
@@ -37,10 +38,10 @@ from tests.unit.frontends.irc.builders import Server
 
 LOST = ("The server monitor is unreachable", "Alerts in #ops cannot arrive.")
 FLAPPING = (
-    "The server monitor keeps dropping out",
+    "The server monitor is unreachable, on and off",
     "Alerts in #ops may be delayed or lost.",
 )
-PARTITIONED = "Lost contact with anna and the server monitor"
+PARTITIONED = "anna and the server monitor are unreachable"
 UNROUTABLE = Address("fe80::1", 7946)
 
 
@@ -301,7 +302,7 @@ def test_cut_cable_gives_one_warning_and_one_notification(team: InlineTeam) -> N
 
     assert shown_later(bert) == [("partition", ["#ops"])]
     ((title, body),) = phone.after(100)
-    assert title.startswith("Lost contact with anna, the server hub")
+    assert title.startswith("anna, the server hub")
     assert body.startswith(LOST[1])
 
     # After a sleep, the node knows only that the servers are missing.
@@ -660,6 +661,33 @@ def test_uplink_that_stays_down_is_a_notified_partition_whatever_came_before(
     report(bert, Status.ALIVE, anna, monitor)
     assert phone.after(70) == []
     assert shown(bert) == []
+
+
+@pytest.mark.parametrize("is_server_first", [True, False])
+def test_flapping_uplink_prints_one_warning_that_stays_until_it_is_steady(
+    team: InlineTeam, is_server_first: bool
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    bert.member.answering.add(hub.name)
+    notices = WarningNotices()
+    lines: list[str] = []
+
+    def watch(seconds: int) -> None:
+        for _ in range(seconds):
+            bert.clock.advance(1)
+            status = result_of(bert.member.status())
+            lines.extend(each.partition(".")[0] for each in notices.update(status))
+
+    for _ in range(6):
+        lose(bert, anna, monitor, at=1 + bert.clock.seconds())
+        watch(15)
+        for each in (monitor, anna) if is_server_first else (anna, monitor):
+            return_at(bert, each, at=1 + bert.clock.seconds())
+            watch(2)
+    watch(60)
+
+    # The third drop shows that the uplink is flapping.
+    assert lines == 3 * [f"Warning: {PARTITIONED}", f"Resolved: {PARTITIONED}"]
 
 
 def test_partition_names_a_member_that_had_no_time_to_return_between_two_drops(

@@ -495,11 +495,11 @@ def test_wrong_clock_neither_hides_a_crossing_nor_moves_an_entry(
     say(cara, "oops", 2)
 
     during = [
-        "Lost contact with bert",
+        "bert became unreachable",
         ">do NOT purge",
         "fine by me",
         "purging",
-        "Contact with bert restored",
+        "bert came back",
     ]
     if is_whole:
         expected = ["backing up", "purge?", *during, "oh no", "oops"]
@@ -693,7 +693,7 @@ def test_export_dates_each_loss_of_a_flapping_link(incident: Incident) -> None:
     for _ in range(3):
         hold_up_a_message(incident, incident.others[0], "hello?")
 
-    episode = ["Lost contact with bert", ">hello?", "Contact with bert restored"]
+    episode = ["bert became unreachable", ">hello?", "bert came back"]
     assert outline(collect(export(incident.anna).entries())) == 3 * episode
 
 
@@ -706,7 +706,7 @@ def test_export_omits_a_loss_of_contact_that_ended_before_its_period(
 
     lines = outline(collect(export(incident.anna, since_ms).entries()))
 
-    assert lines == ["Lost contact with bert", ">during", "Contact with bert restored"]
+    assert lines == ["bert became unreachable", ">during", "bert came back"]
 
 
 @pytest.mark.parametrize("second", [0, 1], ids=["same-device", "other-device"])
@@ -744,7 +744,7 @@ def test_export_that_starts_in_an_ongoing_outage_shows_it_until_the_device_is_re
 
     timeline = export(anna, since_ms=read_wall_clock())
 
-    lines = [] if is_removed else ["Lost contact with the server hub (crashed)"]
+    lines = [] if is_removed else ["The server hub (crashed) became unreachable"]
     assert outline(collect(timeline.entries())) == lines
     assert ("could not reach" in repr(timeline.warnings)) != is_removed
     for device in devices.all:

@@ -71,7 +71,7 @@ class OutageMoment(Result, frozen=True, kw_only=True):
     """The time at which contact was lost."""
     is_restored: bool
     text: str
-    """A phrase such as "Lost contact with cara and dan"."""
+    """A phrase such as "cara and dan became unreachable"."""
 
 
 class OutageHistory(Result, frozen=True, kw_only=True):

@@ -60,10 +60,8 @@ def describe_person(person: schema.PersonInfo) -> list[str]:
     label = f"{person.nick} ({person.name})" if person.name else person.nick
     if person.is_removed:
         lines = [f"{label} is no longer here."]
-    elif not person.online:
-        lines = [f"{label} is offline."]
     elif not person.reachable:
-        lines = [f"{label} is on {person.node}, which is unreachable."]
+        lines = [f"{label} is offline."]
     else:
         lines = [f"{label} is online on {person.node}."]
     if person.kind is schema.PersonKind.BOT:

@@ -1,13 +1,13 @@
-"""Say when members of a cluster fail, and when they are back."""
+"""Say when members of a cluster go, and when they are back."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.apps.tui.views import ALIVE, DEAD, SUSPECT
-from gossipchat.base.warnings import MEMBERS_DEAD
-from gossipchat.base.wording import list_names
+from gossipchat.base.warnings import MEMBERS_DEAD, PARTITION
+from gossipchat.base.wording import list_names, say_that
 
 QUIET_SECONDS = 1.0
 """How long a notice waits for further changes. The members behind a partition are
@@ -27,6 +27,7 @@ class MemberNotices:
         self._statuses: dict[str, str] = {}
         self._changed: dict[str, schema.MemberInfo] = {}
         self._seen_live: set[str] = set()
+        self._partitioned: Container[str] = ()
         self._first_change_at = 0.0
         self._due_at = 0.0
         self._lines: list[str] = []
@@ -45,7 +46,9 @@ class MemberNotices:
     ) -> Iterator[schema.StatusWarning]:
         """Yield the warnings, without the dead members that get a notice instead."""
         for warning in warnings:
-            if warning.code != MEMBERS_DEAD.code or not warning.members:
+            is_about_dead = warning.code in (MEMBERS_DEAD.code, PARTITION.code)
+            # A notice cannot say which alerts have stopped.
+            if not (is_about_dead and warning.members) or warning.rooms:
                 yield warning
             elif unseen := set(warning.members) - self._seen_live:
                 yield replace(warning, members=tuple(sorted(unseen)))
@@ -76,8 +79,9 @@ class MemberNotices:
             name: status for name, status in self._statuses.items() if status == DEAD
         }
 
-    def take(self, now: float) -> list[str]:
-        """Return the lines that are due."""
+    def take(self, now: float, partitioned: Container[str] = ()) -> list[str]:
+        """Return the lines that are due, given the members behind a partition."""
+        self._partitioned = partitioned
         if now >= self._due_at:
             self._describe_changes()
         lines = self._lines
@@ -85,13 +89,14 @@ class MemberNotices:
         return lines
 
     def _describe_changes(self) -> None:
-        failed = [each for each in self._changed.values() if each.status == DEAD]
-        back = [each for each in self._changed.values() if each.status != DEAD]
+        changed = self._changed.values()
+        dead = {each.name for each in changed if each.status == DEAD}
+        back = self._changed.keys() - dead
         self._changed.clear()
-        if failed:
-            text = f"{list_names(each.name for each in failed)} failed"
-            is_certain = all(each.cause == "crashed" for each in failed)
-            self._lines.append(text if is_certain else f"{text} or became unreachable")
+        cut_off = {name for name in dead if name in self._partitioned}
+        if cut_off:
+            self._lines.append(say_that(cut_off, "unreachable"))
+        if offline := dead - cut_off:
+            self._lines.append(f"{list_names(offline)} went offline")
         if back:
-            verb = "is" if len(back) == 1 else "are"
-            self._lines.append(f"{list_names(each.name for each in back)} {verb} back")
+            self._lines.append(say_that(back, "back"))

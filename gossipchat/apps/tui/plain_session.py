@@ -120,7 +120,9 @@ class PlainSession(ChatSession):
         """Say which warnings have begun or ended."""
         if self.node_status is None:
             return
-        shown = self.member_notices.without_repeats(self.warnings)
+        shown = self.warnings
+        if not self._is_team:
+            shown = list(self.member_notices.without_repeats(shown))
         changes = self._warning_notices.update(self.node_status, shown)
         self._show_all(map(notice, changes))
 
@@ -209,7 +211,8 @@ class PlainSession(ChatSession):
             case schema.ClientAction.CLUSTER:
                 self._show_all(map(notice, members_table(self.network.members)))
             case schema.ClientAction.PEOPLE:
-                self._show_all(map(notice, people_table(self.list_people())))
+                table = people_table(self.list_people(), self.availability)
+                self._show_all(map(notice, table))
             case schema.ClientAction.MENTIONS:
                 self.show(notice("Recent mentions and replies:"))
                 self._list_messages(schema.MentionsRequest(limit=MAX_SEARCH_RESULTS))

@@ -494,7 +494,7 @@ def _member_status(device: Device, status: schema.NodeStatus | None) -> str:
         return device.state.capitalize()
     since = format_time(member.since)
     if member.status == LEFT:
-        return f"Left at {since}"
+        return f"Offline since {since} (left)"
     if member.cause == "crashed":
-        return f"Crashed at {since}"
+        return f"Offline since {since} (crashed)"
     return f"Offline since {since}"

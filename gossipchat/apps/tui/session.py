@@ -25,7 +25,7 @@ from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
 from gossipchat.apps.tui.member_notices import MemberNotices
-from gossipchat.apps.tui.network import NetworkSummary
+from gossipchat.apps.tui.network import DeviceState, NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import InputQueue, Outgoing, now_ms
 from gossipchat.apps.tui.reading import InputReporter
@@ -37,7 +37,12 @@ from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.types import escape_invisible, is_blank
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
-from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
+from gossipchat.client.formatting import (
+    TAB_WIDTH,
+    escape_controls,
+    files_table,
+    format_availability,
+)
 
 LOBBY = schema.ConversationInfo(
     id=ConversationId("#lobby"), name="#lobby", kind=schema.ConversationKind.PUBLIC
@@ -286,21 +291,16 @@ class ChatSession(ABC):
 
     def list_people(self) -> list[schema.PersonInfo]:
         """List everyone for display: online first, then offline, then the user."""
-        others = map(self.as_displayed, self.people.others)
         me = [self.people.me] if self.people.me else []
-        return [*sorted(others, key=lambda person: not person.online), *me]
+        return [*sorted(self.people.others, key=lambda each: not each.reachable), *me]
 
-    def as_displayed(self, person: schema.PersonInfo) -> schema.PersonInfo:
-        """
-        Return a person's details for display.
-
-        The node lists the people of a dead member as unreachable at first, and then as
-        offline. Like the web UI, show them as unreachable for as long as a partition
-        lasts, and otherwise as offline.
-        """
-        if person.reachable:
-            return person
-        return replace(person, online=self.network.is_partitioned(person))
+    def availability(self, person: schema.PersonInfo) -> str:
+        """Explain why a person may not respond, if that is known."""
+        if not self.is_current:
+            return ""
+        if not person.reachable and self.network.is_partitioned(person):
+            return DeviceState.UNREACHABLE
+        return format_availability(person)
 
     # --- The node's streams -----------------------------------------------------------
 
@@ -352,8 +352,8 @@ class ChatSession(ABC):
         self._network = None
 
     def show_member_changes(self, now: float) -> None:
-        """Say which members have failed or are back."""
-        lines = self.member_notices.take(now)
+        """Say which members have gone or are back."""
+        lines = self.member_notices.take(now, self.network.partitioned)
         # A team's laptops come and go all day.
         if not self._is_team:
             self._show_all(map(notice, lines))

@@ -193,8 +193,9 @@ def _describe_presence_change(
 
 
 def _describe_arrival(person: schema.PersonInfo) -> str:
+    is_away = person.reachable and person.away is not None
     availability = escape_controls(format_availability(person))
-    return f"{CAME_ONLINE} ({availability})" if availability else CAME_ONLINE
+    return f"{CAME_ONLINE} ({availability})" if is_away else CAME_ONLINE
 
 
 def _describe_membership_changes(

@@ -72,8 +72,6 @@ def describe_absence(person: schema.PersonInfo) -> str | None:
 
     People stay in their rooms while they are offline, so IRC shows them as away.
     """
-    if not person.online:
-        return "Offline; messages will be delivered later"
     if not person.reachable:
-        return "Unreachable; messages will be delivered later"
+        return "Offline; messages will be delivered later"
     return None if person.away is None else person.away or "Away"

@@ -6,6 +6,7 @@ as ``GOSSIPCHAT_MINUTES`` says. ``GOSSIPCHAT_SEED`` repeats the events of a run.
 """
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from random import Random, randrange
@@ -129,7 +130,9 @@ def check_flapping_uplink(team: Team, deadline: float) -> None:
             lambda: all(map(team.is_listed_as_alive, team.computers)), "it is back"
         )
         team.watch(3)
-    assert any("dropping out" in str(each.screen.status) for each in team.computers)
+    assert any(
+        "unreachable, on and off" in str(each.screen.status) for each in team.computers
+    )
 
     team.office.go_offline()
     team.wait_for(
@@ -167,14 +170,15 @@ def check_crash_loop(team: Team, deadline: float) -> None:
     assert shows_outage(team.phone_status())
     team.wait_until_together(STEADY_SECONDS + deadline)
 
-    summary = "The server monitor keeps dropping out"
+    summary = "The server monitor is unreachable, on and off"
     assert [each["title"] for each in pushed()] == [summary]
     for screen in screens:
         assert [each["title"] for each in screen.notifications] == [summary]
     for computer in team.laptops:
         assert [each["summary"] for each in computer.screen.banners] == [summary]
         page = computer.node.run_in_process("export", "alerts", "--format=html").stdout
-        assert page.count("Lost contact with the server monitor") >= FLAP_COUNT
+        losses = re.findall("The server monitor[^<]* became unreachable", page)
+        assert len(losses) >= FLAP_COUNT
 
 
 def check_failed_switch(team: Team, deadline: float) -> None:

@@ -33,7 +33,7 @@ REACTION = "cara reacted with 👎"
 TOPIC = "failover is frozen"
 ORDER = "hands off the switch"
 FAR_SIDE = (ADDED, WARNING, EDIT, REACTION, TOPIC, ORDER)
-CUT_OFF = "Lost contact with anna"
+CUT_OFF = "anna and the server monitor are unreachable"
 SERVER_LOST = "The server monitor is unreachable"
 
 
@@ -70,7 +70,7 @@ def check_timeline(
     node.run_json("export", ROOM, INCIDENT, "--since", since, "-o", str(path))
     before, split, after = re.split("</?section", path.read_text("utf-8"), maxsplit=2)
     assert f"the device that {node.name} uses" in before
-    assert re.search(f"Lost contact with [^<]*{lost}", before + split)
+    assert re.search(f"(?i){lost}[^<]* became unreachable", before + split)
     assert "all quiet" not in before
     texts = (FIRING, *FAR_SIDE[:-1], RESTART, RESOLVED, ORDER)
     for text, article in zip(texts, split.split("<article")[1:], strict=True):
@@ -80,8 +80,8 @@ def check_timeline(
     assert ADVICE not in before + split + after
     if EDIT in afterward:
         assert EDIT not in before and "Read differently here until" in before
-    assert "Lost contact with the server monitor" in after
-    assert "Contact with the server monitor restored" in after
+    assert re.search("The server monitor[^<]* became unreachable", after)
+    assert "The server monitor came back" in after
 
 
 @pytest.mark.promise("partitions")
@@ -177,4 +177,5 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
     check_timeline(anna, started, lost="cara", afterward=set(FAR_SIDE))
     check_timeline(bert, started, lost="monitor", afterward={FIRING, RESTART, RESOLVED})
     history = anna.run_in_process("history", INCIDENT).stdout
-    assert "== Lost contact" in history and f"{WARNING} (delayed," in history
+    assert re.search("== .* became unreachable", history)
+    assert f"{WARNING} (delayed," in history

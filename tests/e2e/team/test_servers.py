@@ -303,18 +303,18 @@ def test_only_other_member_is_warned_of_a_server_that_restarts_three_times(
         return str(node.member("hub")["tags"][RUN_TAG])
 
     for _ in range(3):
-        assert "dropping out" not in str(anna.status()["warnings"])
+        assert "on and off" not in str(anna.status()["warnings"])
         hub.kill()
         hub.start()
         lab.wait_for(lambda: run_seen_by(anna) == run_seen_by(hub), "it is back")
 
-    assert "keeps dropping out" in str(anna.status()["warnings"])
+    assert "is unreachable, on and off" in str(anna.status()["warnings"])
 
 
 def test_phone_is_notified_once_by_its_own_server_that_keeps_crashing(lab: Lab) -> None:
     team = TeamBuilder.of("anna")
     team.add_server("hub")
-    summary = "The server hub keeps dropping out"
+    summary = "The server hub is unreachable, on and off"
     with PushService(lab) as service:
         grace = lab.config_option("chat.server_grace = 0")
         options = (*WEB_UI_OPTIONS, *grace, *service.trust("hub"))

@@ -165,7 +165,7 @@ def test_status_with_the_check_option_fails_while_a_member_is_dead(lab: Lab) -> 
     result = anna.run_in_process("status", "--check")
     assert (result.returncode, result.stdout) == (1, "")
     assert result.last_line.startswith("gossipchat: unhealthy: [")
-    assert "cannot reach bert" in result.last_line
+    assert "bert is offline" in result.last_line
     assert anna.run_in_process("status").returncode == 0
     assert anna.run_json("info")[0]["serf"]["failed"] == 1
 

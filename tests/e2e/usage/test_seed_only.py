@@ -189,7 +189,7 @@ def test_printed_commands_join_a_second_host_and_show_its_failure_and_return(
         )
 
         os.kill(int((desk.home / "twistd.pid").read_text()), signal.SIGKILL)
-        chat.wait_for(f"{name} failed")
+        chat.wait_for(f"{name} went offline")
         watch.wait_for(": dead")
         assert re.search(rf"\d\d:\d\d:\d\d {name} at", watch.text)
         desk.check(command)

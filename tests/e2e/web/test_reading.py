@@ -354,5 +354,5 @@ def test_delayed_messages_are_counted_stepped_through_and_opened_from_one_notice
         ui.wait_for_text("New", ".divider.unread")
         ui.wait_for(lambda: not unread(anna), "the room has opened at the message")
         ui.wait_for(lambda: not ui.texts(".banner"), "the notice has gone")
-        ui.wait_for_text("Lost contact with bert", ".divider.outage")
+        ui.wait_for_text("bert became unreachable", ".divider.outage")
         assert not ui.console_errors()

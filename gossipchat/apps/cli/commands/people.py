@@ -33,8 +33,7 @@ def people(session: NodeSession, online: bool, follow: bool) -> None:
     node last saw it running.
 
     A person is online while one of their clients is connected, and for 10 minutes after
-    sending a message without one. When a node dies, its people are unreachable for 30
-    seconds, and then offline.
+    sending a message without one. The people on a dead node are offline.
     """
     request = schema.PeopleRequest(online=online, follow=follow)
     if follow:

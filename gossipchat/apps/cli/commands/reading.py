@@ -161,7 +161,7 @@ def history(
     Show a room's message history.
 
     Messages are printed oldest first, in the order that all nodes agree on. Lines with
-    == say when this node lost and regained contact with others.
+    == say when others became unreachable, and when they came back.
 
     If the node is still fetching history, the command waits up to two seconds for them.
     """

@@ -79,7 +79,7 @@ class ListingPanels:
             for person in self._session.list_people()
             if filter_text.casefold() in f"{person.nick} {person.name}".casefold()
         ]
-        header, *lines = people_table(people)
+        header, *lines = people_table(people, self._session.availability)
         # Each of a person's devices has a line of its own.
         owners = [each for each in people for _ in range(max(1, len(each.devices)))]
         rows = [

@@ -30,13 +30,13 @@ from gossipchat.base.warnings import (
     OFFLINE,
     PARTITION,
     SERVER_UNREACHABLE,
+    UNENCRYPTED,
     WENT_OFFLINE,
 )
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
     NOT_RESPONDING,
     escape_controls,
-    format_availability,
     format_partition,
     format_since,
     format_unread_count,
@@ -171,6 +171,8 @@ class FullScreenSession(ChatSession):
             if not each.is_quiet and each.id not in self.dismissed_warnings
             # The status bar states these, and they are part of an ordinary day.
             if each.code not in (OFFLINE.code, WENT_OFFLINE.code)
+            # This lasts as long as the node runs, so it gets one notice instead.
+            if each.code != UNENCRYPTED.code
         ]
 
     @property
@@ -203,10 +205,6 @@ class FullScreenSession(ChatSession):
                 return [("bar", f"{each.name_count} went offline at {time} ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)
-
-    def availability(self, person: schema.PersonInfo) -> str:
-        """Explain why a person may not respond, if that is known."""
-        return format_availability(self.as_displayed(person)) if self.is_current else ""
 
     def typing_hint(self, now: float) -> str:
         """Describe who is typing in the current conversation."""
@@ -486,6 +484,7 @@ def _outage_status(outage: schema.StatusWarning) -> Row:
         return [("bar error", f" {outage.name_count} unreachable ")]
     if outage.code != SERVER_UNREACHABLE.code:
         return [("bar error", " Not delivering ")]
-    # A server that keeps dropping out may be connected at the moment.
-    state = "unreachable" if outage.is_separation else "unstable"
-    return [("bar error", f" Server {state} ")]
+    if outage.is_separation:
+        return [("bar error", " Server unreachable ")]
+    # The server may be connected at the moment, and may not be at fault.
+    return [("bar error", " Connection unstable ")]

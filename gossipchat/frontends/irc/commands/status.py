@@ -2,7 +2,7 @@
 
 from gossipchat.api import schema
 from gossipchat.base.errors import UsageError
-from gossipchat.base.status import NodeStatus
+from gossipchat.base.status import NodeStatus, offline_members
 from gossipchat.base.wording import pluralize
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.output import STATUS_NICK, STATUS_SOURCE
@@ -69,8 +69,8 @@ async def _help(client: IrcClient) -> list[str]:
 def _describe_status(status: NodeStatus) -> list[str]:
     alive = status.members["alive"]
     lines = [f"{status.name}: {pluralize(alive, 'member')} alive"]
-    if status.unreachable:
-        lines.append(f"Unreachable: {', '.join(status.unreachable)}")
+    if offline := offline_members(status):
+        lines.append(f"Offline: {', '.join(offline)}")
     if status.behind:
         lines.append(f"Syncing: {sum(status.behind.values())} log entries to go")
     for warning in status.warnings:

@@ -41,7 +41,7 @@ def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
     set_status(ui, Status.DEAD, "bob", "carol")
     (banner,) = ui.body
     assert banner == ui.rows[1]
-    assert banner.startswith(" Warning: Lost contact with bob and carol. ")
+    assert banner.startswith(" Warning: bob and carol are unreachable. ")
     assert ui.status_bar == "1 #lobby 2 unreachable"
     ui.type("/query bob")
     assert ui.title_bar == " @bob  unreachable"
@@ -73,6 +73,17 @@ def test_no_network_warning_is_shown_when_the_only_colleague_goes_offline() -> N
     ui.node.warn(warnings.MEMBERS_DEAD.problem("cannot reach bob"))
     set_status(ui, Status.DEAD, "bob")
     assert ui.body == []
+
+
+def test_open_cluster_has_no_permanent_banner_but_is_listed() -> None:
+    ui = ScreenDriver()
+
+    ui.node.warn(warnings.UNENCRYPTED.problem("there is no key"))
+    ui.refresh()
+
+    assert ui.body == []
+    ui.press("meta w")
+    assert "open to anyone" in str(ui.body)
 
 
 def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
@@ -225,7 +236,7 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     node.member.warnings.problems()
     node.clock.advance(warnings.RESTART_SECONDS)
 
-    assert "Lost contact with cleo, the server hub and wren." in str(
+    assert "cleo, the server hub and wren are unreachable." in str(
         SessionDriver(node).first_output
     )
     assert ScreenDriver(node, size=(100, 24)).status_bar.endswith(" 3 unreachable")
@@ -284,7 +295,7 @@ def test_member_panel_lists_every_device_that_the_status_bar_counts() -> None:
 
     states = listed_states(ui)
 
-    assert sorted(states.values()) == ["Left", "Offline", "Online", "This"]
+    assert sorted(states.values()) == ["Offline", "Offline", "Online", "This"]
     assert "4 members, 2 offline" in ui.title_bar
 
 

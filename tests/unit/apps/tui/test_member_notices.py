@@ -27,8 +27,11 @@ def member(name: str, status: str, cause: str = "crashed") -> schema.MemberInfo:
         ("alive left alive", []),
         ("dead dead left", []),
         ("dead alive", ["web is back"]),
-        ("alive suspect dead dead", ["web failed"]),
-        ("alive dead alive dead", ["web failed", "web is back", "web failed"]),
+        ("alive suspect dead dead", ["web went offline"]),
+        (
+            "alive dead alive dead",
+            ["web went offline", "web is back", "web went offline"],
+        ),
     ],
 )
 def test_only_failures_and_recoveries_are_announced_and_in_order(
@@ -50,7 +53,7 @@ def test_steady_failures_get_one_short_line_without_waiting_for_their_end() -> N
         notices.record(member(f"w{number:03}", "dead", "unresponsive"), now)
         lines += notices.take(now)
 
-    assert lines == ["w000, w001, w002, w003 and 497 more failed or became unreachable"]
+    assert lines == ["w000, w001, w002, w003 and 497 more went offline"]
 
 
 def test_restart_of_the_local_node_is_not_announced_as_a_failure_of_others() -> None:
@@ -76,14 +79,14 @@ def test_restarted_member_is_not_also_said_to_have_gone_offline() -> None:
     ui.session.handle_person(replace(bob, online=False))
     ui.session.show_member_changes(inf)
 
-    assert ui.refresh() == ["-- web failed or became unreachable", "-- web is back"]
+    assert ui.refresh() == ["-- web went offline", "-- web is back"]
 
 
 @pytest.mark.parametrize(
     ("first_seen_as", "expected"),
     [
-        (Status.ALIVE, "-- web failed or became unreachable"),
-        (Status.DEAD, "-- Warning: Some members are unreachable: cannot reach web."),
+        (Status.ALIVE, "-- web went offline"),
+        (Status.DEAD, "-- Warning: web is offline."),
     ],
 )
 def test_plain_mode_reports_a_dead_member_once(
@@ -94,7 +97,9 @@ def test_plain_mode_reports_a_dead_member_once(
     ui.node.update_member(web)
     ui.refresh()
 
-    ui.node.warn(MEMBERS_DEAD.problem("cannot reach web", members=(web.name,)))
+    ui.node.warn(
+        MEMBERS_DEAD.problem("", summary="web is offline", members=(web.name,))
+    )
     ui.node.update_member(replace(web, status=Status.DEAD))
     lines = ui.refresh()
     ui.session.show_member_changes(inf)
@@ -106,11 +111,11 @@ def test_new_failure_is_shown_below_the_end_of_an_earlier_outage() -> None:
     ui = ScreenDriver()
     earlier = "2020-01-01T00:00:00.000Z"
     restored = schema.OutageMoment(
-        time=earlier, since=earlier, is_restored=True, text="Contact with web restored"
+        time=earlier, since=earlier, is_restored=True, text="web came back"
     )
     ui.session.timeline.outages = (restored,)
 
-    ui.session.show_notice("web failed")
+    ui.session.show_notice("web went offline")
     ui.refresh()
 
-    assert [row.split()[-1] for row in ui.body] == ["restored", "failed"]
+    assert [row.split()[-1] for row in ui.body] == ["back", "offline"]

@@ -309,25 +309,19 @@ def test_receipt_of_a_later_message_never_lowers_the_count_of_an_earlier_one(
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_partition_is_announced_when_it_starts_spreads_and_ends(
-    chat: SessionDriver,
-) -> None:
-    for name, status, expected in [
-        ("desk", Status.ALIVE, []),
-        ("desk", Status.DEAD, []),
-        ("laptop", Status.DEAD, ["-- Warning: Lost contact with desk and laptop"]),
-        (
-            "phone",
-            Status.DEAD,
-            ["-- Warning: Lost contact with desk, laptop and phone"],
-        ),
-        ("phone", Status.ALIVE, []),
-        ("laptop", Status.ALIVE, ["-- Resolved: Lost contact with desk and laptop"]),
-        ("desk", Status.ALIVE, []),
-    ]:
-        member = chat.node.make_member(name, status)
-        chat.node.update_member(replace(member, changed_at=1))
-        assert [line.partition(".")[0] for line in chat.refresh()] == expected
+def test_partition_gets_one_line_and_so_does_its_end(chat: SessionDriver) -> None:
+    def lines_after(status: Status) -> list[str]:
+        lines = []
+        for name in ("desk", "laptop", "phone"):
+            member = chat.node.make_member(name, status)
+            chat.node.update_member(replace(member, changed_at=1))
+            lines += chat.refresh()
+        chat.session.show_member_changes(float("inf"))
+        return lines + chat.refresh()
+
+    assert lines_after(Status.ALIVE) == []
+    assert lines_after(Status.DEAD) == ["-- desk, laptop and phone are unreachable"]
+    assert lines_after(Status.ALIVE) == ["-- desk, laptop and phone are back"]
 
 
 def test_people_and_mentions_commands_print_their_results(chat: SessionDriver) -> None:

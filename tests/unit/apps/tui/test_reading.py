@@ -98,7 +98,7 @@ def test_bar_steps_through_late_messages_and_the_notice_opens_them(
 
     ui.press("meta u")
     settle(ui)
-    lost = next(i for i, row in enumerate(ui.body) if "Lost contact with cara" in row)
+    lost = next(i for i, row in enumerate(ui.body) if "cara became unreachable" in row)
     assert "<cara> the call has moved (delayed, arrived" in "".join(ui.body[lost:])
     assert any("2 delayed messages left" in row for row in ui.body)
 
@@ -108,7 +108,7 @@ def test_bar_steps_through_late_messages_and_the_notice_opens_them(
     assert laptop.state(LOBBY).unread == 0
     ui.press("enter")
     settle(ui)
-    assert not any("unreachable" in row or "Alt-U" in row for row in ui.body)
+    assert not any("was unreachable" in row or "Alt-U" in row for row in ui.body)
 
 
 @pytest.mark.full

@@ -103,7 +103,7 @@ function suggestPeople(query, conversationId) {
 /** @param {PersonInfo} person */
 function availability(person) {
   const presence = presenceOf(person);
-  const isAbsent = presence === "offline" || presence === "unreachable";
+  const isAbsent = ["idle", "offline", "unreachable"].includes(presence);
   return PRESENCE_LABELS[presence] + (isAbsent ? " · will see it later" : "");
 }
 

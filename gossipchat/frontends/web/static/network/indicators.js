@@ -160,6 +160,6 @@ function summarize() {
 function labelOf({ code, name_count: count, is_separation: isSeparation }) {
   if (code === "partition") return `${count} unreachable`;
   if (code !== "server_unreachable") return "Not delivering";
-  // A server that keeps dropping out may be connected at the moment.
-  return isSeparation ? "Server unreachable" : "Server unstable";
+  // The server may be connected at the moment, and may not be at fault.
+  return isSeparation ? "Server unreachable" : "Connection unstable";
 }

@@ -81,7 +81,10 @@ export const connectedCount = computed(() => devices.value.filter(isConnected).l
 export function presenceOf(person) {
   if (!isCurrent.value) return "unknown";
   if (person.online && person.reachable) return person.away ? "away" : "online";
-  if (separations.value.length === 0) return "offline";
+  // A node that is connected gets the person's messages, even if they have no client open.
+  const computers = person.devices.filter(({ host }) => !host);
+  const isReceiving = computers.some(({ id }) => devicesById.value.get(id)?.state === "online");
+  if (isReceiving && person.kind === "owner") return "idle";
   const states = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id)?.state);
   return states.includes("unreachable") && !states.includes("online") ? "unreachable" : "offline";
 }

@@ -1,7 +1,8 @@
 /** Add, list and remove the team's servers. */
 
 import { request } from "../api/client.js";
-import { isCurrent } from "../network/state.js";
+import { DEVICE_STATE_LABELS } from "../network/devices.js";
+import { devicesById, isCurrent } from "../network/state.js";
 import { canInvite, runsNode, team } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Note, useAction } from "../ui/controls.js";
@@ -83,8 +84,9 @@ export function ServersDialog({ onClose }) {
 /** @param {{server: ServerInfo}} props */
 function ServerRow({ server }) {
   const name = safeName(server.name);
+  const state = devicesById.value.get(server.device)?.state ?? "offline";
   const details = [
-    isCurrent.value && (server.online ? "Online" : "Offline"),
+    isCurrent.value && DEVICE_STATE_LABELS[state],
     server.address,
     server.web_url,
     server.version,

@@ -3,11 +3,12 @@
 import { html } from "../vendor/preact.js";
 import { safeName } from "./format.js";
 
-/** @typedef {"online" | "away" | "offline" | "unreachable" | "unknown"} Presence */
+/** @typedef {"online" | "away" | "idle" | "offline" | "unreachable" | "unknown"} Presence */
 
 export const PRESENCE_LABELS = {
   online: "Online",
   away: "Away",
+  idle: "Not in chat",
   offline: "Offline",
   unreachable: "Unreachable",
   unknown: "",
@@ -15,10 +16,11 @@ export const PRESENCE_LABELS = {
 
 const HUES = [165, 212, 340, 28, 275, 85, 192, 5, 48, 305, 130, 240];
 
-/** Each state has its own shape, so that color is not the only difference. */
+/** The shapes differ as well as the colors. A ring means that the person is not there. */
 const PRESENCE_SHAPES = {
   online: "M6 2a4 4 0 1 0 .01 0z",
   away: "M5.5 2A4 4 0 1 0 10 6.5 3.3 3.3 0 0 1 5.5 2z",
+  idle: "M6 2.8a3.2 3.2 0 1 0 .01 0z",
   offline: "M6 2.8a3.2 3.2 0 1 0 .01 0z",
   unreachable: "M6 2.5 9.6 9H2.4z",
 };
