@@ -108,8 +108,8 @@ PLANTED_BUGS = {
     "lies_in_receipts": PlantedBug(
         SourceEdit(
             "chat/delivery/receipts.py",
-            "if known is not None and tally.has.get(key):",
-            "if known is not None:",
+            "if tally.has.get(key) and (name := self._name_in(tally, key)):",
+            "if name := self._name_in(tally, key):",
         ),
         caught_by=("receipts_are_honest",),
     ),
