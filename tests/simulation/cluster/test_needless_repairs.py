@@ -74,11 +74,13 @@ def test_seed_that_can_send_but_not_receive_draws_few_member_lists() -> None:
 
 
 def test_members_that_an_isolated_node_suspects_need_not_refute_one_by_one() -> None:
+    """The first contact is a push/pull. Otherwise the suspicions may arrive first."""
     cluster, (isolated, *others) = start_quiet_cluster()
     cluster.partition([isolated], others)
     cluster.run(8)
 
     cluster.heal()
+    cluster.nodes[isolated].handle(SyncRequest(cluster.nodes[others[0]].address))
 
     assert cluster.run_until(cluster.membership_converged, timeout=5)
     assert any(node.counters["heals"] for node in cluster.running_nodes)
