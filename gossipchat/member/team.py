@@ -18,7 +18,7 @@ from gossipchat.member.net.transport import Transport
 from gossipchat.member.peer import Part, Peer
 
 
-class Team(Protocol):
+class TeamMembership(Protocol):
     """A member's place in its team."""
 
     id: bytes

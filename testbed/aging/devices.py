@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import shutil
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
@@ -304,6 +304,15 @@ class _MemberWithoutMembership(InlineMember):
 
     def member_named(self, name: str) -> Member | None:
         return None
+
+    def member_with_key(self, key: AuthorKey) -> Member | None:
+        return None
+
+    def live_peers(self) -> Iterator[Member]:
+        return iter(())
+
+    def lost_peers(self) -> dict[AuthorKey, Member]:
+        return {}
 
 
 class _PeerWithoutTransfers(LogPeer):

@@ -325,8 +325,15 @@ class BlockingStorage:
 
     def wait_for_index(self) -> None:
         """Wait for storage to index its backlog, and index the few that it leaves."""
-        enough = self.fetch_value("SELECT max(n) FROM entries") - MAX_IDLE_BACKLOG
-        wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= enough)
+
+        def backlog() -> int:
+            # Count the entries, because ``start_next_shard`` skips arrival numbers.
+            last = self.read(lambda r: indexed_up_to(r.database))
+            return int(
+                self.fetch_value(f"SELECT count(*) FROM entries WHERE n > {last}")
+            )
+
+        wait_until(lambda: backlog() <= MAX_IDLE_BACKLOG)
         with closing(connect(self.path)) as database:
             while update_index(database) is not None:
                 pass

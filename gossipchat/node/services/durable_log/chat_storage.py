@@ -51,7 +51,7 @@ from gossipchat.member.net.transport import Transport
 from gossipchat.member.running import RunningMember
 from gossipchat.member.saved_state import LogMachines, Remembered, StorageReport
 from gossipchat.member.state_files import StateFiles
-from gossipchat.member.team import Team
+from gossipchat.member.team import TeamMembership
 from gossipchat.node.datadir.default_handle import default_handle
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.machines import chat_of, chat_part, files_part
@@ -152,7 +152,7 @@ class ChatStorage:
         members: MemberList,
         rng: Random,
         routing: Routing,
-        team: Team | None,
+        team: TeamMembership | None,
     ) -> LogMachines:
         """Create the state machines for replication, chat and file transfers."""
         settings = self._settings

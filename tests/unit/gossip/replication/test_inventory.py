@@ -184,7 +184,7 @@ def test_branch_ids_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -
     for branch in branches:
         feeds = {node.core.with_current_feed(batch).feed for batch in branch}
         assert feeds == {branch_id(branch[0])}
-    assert node.core.contiguous_end(FEED) == len(trunk)
+    assert node.core.state.inventory[FEED].ranges.prefix == len(trunk)
     assert digest(node) == digest(node_with(batches))
 
 

@@ -6,7 +6,7 @@ from typing import Any, get_args
 from hypothesis import strategies as st
 from msgspec import structs
 
-from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.base.types import MAX_SEQ, Address, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.wire import datagrams, frames, go_codec, memberlist, serf
 
 Strategy = st.SearchStrategy[Any]
@@ -19,6 +19,7 @@ def tuples_of(items: Strategy) -> Strategy:
 # --- Field values ---------------------------------------------------------------------
 
 u8, u16, u32, u63, u64 = (st.integers(0, 2**bits - 1) for bits in (8, 16, 32, 63, 64))
+seqs_or_zero = st.integers(0, MAX_SEQ)
 finite_floats = st.floats(allow_nan=False, allow_infinity=False)
 payloads = st.none() | st.binary(max_size=80)
 bodies = st.binary(min_size=1, max_size=99)
@@ -65,8 +66,14 @@ def instances_of(*classes: Any, **overrides: Strategy) -> Strategy:
 # --- memberlist -----------------------------------------------------------------------
 
 gossipchat_datagrams = (
-    st.builds(datagrams.ReceiptDatagram, feeds, u63, u63, st.binary(max_size=32))
-    | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63, u63)
+    st.builds(
+        datagrams.ReceiptDatagram,
+        feeds,
+        seqs_or_zero,
+        seqs_or_zero,
+        st.binary(max_size=32),
+    )
+    | st.builds(datagrams.ReceiptQueryDatagram, feeds, seqs_or_zero, seqs_or_zero)
     | st.builds(datagrams.DeliveryQuestion, u32, u32, hashes)
     | st.builds(datagrams.DeliveryAnswer, u32, u32, st.booleans(), u32)
     | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), u32)
@@ -151,7 +158,7 @@ feed_ranges = st.builds(
     frames.FeedRanges.of,
     feed=feeds,
     ranges=st.lists(st.tuples(u32, u32), max_size=8).map(as_ranges),
-    floor=u63,
+    floor=seqs_or_zero,
     tip=st.sampled_from([b"", b"\x01" * 8]),
     signed=st.none() | u64,
 )

@@ -54,7 +54,7 @@ def test_parent_process_continues_once_the_daemon_has_started() -> None:
 def test_parent_process_prints_a_daemons_output_and_warnings() -> None:
     code = """
         if os.fork() == 0:
-            reporter.succeeded(stdout=['up'], stderr=['first', 'second'])
+            reporter.succeeded([(1, 'up'), (2, 'first'), (2, 'second')])
             os._exit(0)
     """
     assert run(code) == (0, b"up\ncontinued\n", b"first\nsecond\n")
