@@ -135,6 +135,26 @@ def test_ack_to_any_ping_cancels_a_crash_check(acked: str) -> None:
     assert node.status_after(0.8, BOB) is Status.ALIVE
 
 
+def test_witness_that_starts_its_own_check_gives_the_others_time_to_disagree() -> None:
+    """The check that it ran as a witness is about to time out."""
+    node = node_linked_to_bob_and(*OTHERS)
+    effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, 1))
+    (tcp_ping,) = effects.of(OpenStream)
+    node.handle(StreamFailed(tcp_ping.stream, "failed", refused=True))
+    node.advance(0.49)
+
+    for tcp_ping in node.handle(LinkLost(b.key_of(BOB))).of(OpenStream):
+        node.handle(StreamFailed(tcp_ping.stream, "failed", refused=True))
+    (request,) = node.effects.frames(Verify)
+    *firewalled, unblocked = map(b.key_of, OTHERS)
+    for witness in firewalled:
+        node.receive_frame(witness, Verified(request.nonce, gone=True))
+    node.advance(0.05)
+    node.receive_frame(unblocked, Verified(request.nonce, gone=False))
+
+    assert node.status_after(0.6, BOB) is Status.ALIVE
+
+
 def test_crash_check_is_discarded_if_the_member_restarts_in_the_meantime() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     break_link_to_bob(node)
