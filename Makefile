@@ -37,9 +37,10 @@ generate: $(if $(wildcard .venv/tested),,.venv/tested)
 	$(BIN)/python -m tools.generate $(ARGS)
 	$(BIN)/python tools/web-api-types
 
-# Build the documentation site in build/docs. A broken link fails the build.
+# Build the documentation site and the man page in build/. A broken link fails the build.
 docs: .venv/documented
 	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs/site . build/docs
+	$(BIN)/python tools/man_page.py > build/gossipchat.1
 
 # Install gossipchat and what the scripts in bench/ need.
 install-bench: .venv/benched

@@ -1,7 +1,7 @@
 """
 Generate the gossipchat(1) man page from the commands' help text.
 
-setup.py runs this script when it builds a package. To preview the page:
+`make docs` runs this script. To preview the page:
 
     python tools/man_page.py | man -l -
 """
@@ -9,12 +9,7 @@ setup.py runs this script when it builds a package. To preview the page:
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator
-from pathlib import Path
-
-# gossipchat is not installed yet while its package is being built.
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import click
 

@@ -30,32 +30,52 @@ jobs:
     steps:
       - name: Install Git
         run: apt-get update -q && apt-get install -y -q --no-install-recommends git ca-certificates
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: bash .ci/run ${{ matrix.part }}
       - name: Upload the documentation site
         if: matrix.part == 'docs'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: docs
           path: build/docs
           include-hidden-files: true  # Two pages come from .github.
+
+  versions:
+    name: Main suite, Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        # The oldest and the newest version that pyproject.toml names.
+        python: ["3.11", "3.15"]
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version: ${{ matrix.python }}
+      - name: Allow the user namespaces in which tests partition their networks
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make test PYTHON=python${{ matrix.python }}
 
   wheel:
     name: Build the wheel
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
       - run: python -m pip install -c tools/requirements/full.txt build
       - run: python -m build
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -69,18 +89,18 @@ jobs:
       fail-fast: false
       matrix:
         os: [macos-15, windows-2025]
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.15"]
     defaults:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist

@@ -1,6 +1,7 @@
 """Check the dependencies' floors. ``make test-lowest`` also runs these tests."""
 
 import re
+import tomllib
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
@@ -34,10 +35,9 @@ def versions_in(lines: list[str], operator: str) -> dict[str, Version]:
     }
 
 
-def test_lowest_requirements_pin_every_floor_in_setup_py() -> None:
-    setup = (ROOT / "setup.py").read_text("utf-8")
-    required = setup.partition("install_requires=[")[2].partition("\n    ]")[0]
-    lines = re.findall(r'^ +"(.+?)",', required, re.MULTILINE)
+def test_lowest_requirements_pin_the_floor_of_every_dependency() -> None:
+    metadata = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    lines = metadata["project"]["dependencies"]
     lowest = (ROOT / "tools" / "requirements" / "lowest.txt").read_text("utf-8")
 
     floors = versions_in(lines, ">=")

@@ -18,11 +18,11 @@ URL = "https://example.org/owner/gossipchat"
 @pytest.mark.full
 def test_links_and_images_point_to_files_of_the_release(tmp_path: Path) -> None:
     pytest.importorskip("setuptools")
-    script = (ROOT / "setup.py").read_text("utf-8")
-    script = re.sub(r"(?m)^REPOSITORY_URL = .*", f'REPOSITORY_URL = "{URL}/"', script)
-    (tmp_path / "setup.py").write_text(script, "utf-8")
+    metadata = (ROOT / "pyproject.toml").read_text("utf-8")
+    metadata = re.sub(r"(?m)^.*\bRepository = .*", f'Repository = "{URL}/"', metadata)
+    (tmp_path / "pyproject.toml").write_text(metadata, "utf-8")
     (tmp_path / "gossipchat").mkdir()
-    for name in ("README.md", "gossipchat/VERSION"):
+    for name in ("setup.py", "LICENSE", "README.md", "gossipchat/VERSION"):
         shutil.copy(ROOT / name, tmp_path / name)
 
     command = [sys.executable, "setup.py", "--long-description"]

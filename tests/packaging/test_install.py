@@ -119,9 +119,10 @@ def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> Non
     assert "twisted/plugins/gossipchat_plugin.py" in paths
     assert "gossipchat/py.typed" in paths
     assert "gossipchat/frontends/web/static/index.html" in paths
-    assert any(path.endswith("share/man/man1/gossipchat.1") for path in paths)
     assert "twisted/__init__.py" not in paths, "this would overwrite Twisted's own file"
-    assert not [path for path in paths if path.startswith("tests/")]
+    roots = {path.partition("/")[0] for path in paths}
+    assert roots == {"gossipchat", "twisted", metadata_path.partition("/")[0]}
+    assert metadata["Description-Content-Type"] == "text/markdown"
 
     sandbox.install(wheel)
     sandbox.assert_commands_work()

@@ -36,7 +36,7 @@ def find_zone(name: str) -> tzinfo | None:
 
 def local_zone_name() -> str | None:
     """Return the IANA name of this process's time zone, or None if it has none."""
-    # The man page is built from the commands before tzlocal is installed.
+    # Most commands never need this, and start sooner without it.
     from tzlocal import get_localzone_name
 
     try:
