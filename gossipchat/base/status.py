@@ -12,6 +12,7 @@ from gossipchat.base.types import NodeName, Result
 from gossipchat.base.warnings import (
     MEMBERS_DEAD,
     PARTITION,
+    RESTART_SECONDS,
     SERVER_UNREACHABLE,
     WENT_OFFLINE,
 )
@@ -235,10 +236,12 @@ class WarningNotices:
         for each in filterfalse(_is_everyday, listed):
             replaced = (announced[old.id] for old in ended)
             told = next((old for old in replaced if _covers(old, each)), None)
-            if each.id in previous and not _has_spread(previous[each.id], each):
-                told = announced[each.id]
+            if before := previous.get(each.id):
+                # "On and off" lists fewer members than the drops before and after it.
+                known = announced[each.id] if _is_series(before) else before
+                told = told if _has_spread(known, each) else announced[each.id]
             if told is None:
-                if _is_provisional(each, status):
+                if before is None and _is_provisional(each, status):
                     continue
                 new.append(each.line)
             self._shown[each.id] = each
@@ -268,10 +271,20 @@ def _is_absence(warning: StatusWarning) -> bool:
     return bool(warning.members) and any(warning.code == each.code for each in kinds)
 
 
+def _is_series(warning: StatusWarning) -> bool:
+    """Return whether a warning says that members are unreachable on and off."""
+    kinds = (PARTITION.code, SERVER_UNREACHABLE.code)
+    return warning.code in kinds and not warning.is_separation
+
+
 def _is_provisional(warning: StatusWarning, status: NodeStatus) -> bool:
-    """Return whether "on and off" is about to give way to who is missing now."""
-    is_series = warning.code == SERVER_UNREACHABLE.code and not warning.is_separation
-    return is_series and not {*warning.members}.isdisjoint(status.unreachable)
+    """Return whether a warning may be about to give way to a more accurate one."""
+    if warning.code == MEMBERS_DEAD.code:
+        # The members behind a partition are declared dead one after another.
+        age = status.uptime_s - (warning.since_ms - status.started_ms) / 1000
+        return status.members.get("suspect", 0) > 0 and age < RESTART_SECONDS
+    # "On and off" gives way to who is missing now.
+    return _is_series(warning) and not {*warning.members}.isdisjoint(status.unreachable)
 
 
 def _covers(before: StatusWarning, after: StatusWarning) -> bool:

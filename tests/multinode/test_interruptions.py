@@ -22,6 +22,7 @@ from gossipchat.base.warnings import (
 )
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import RUN_TAG
+from gossipchat.member.monitoring.flapping import FLAP_COUNT
 from gossipchat.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
@@ -671,6 +672,80 @@ def test_flapping_uplink_prints_one_warning_that_stays_until_it_is_steady(
     bert.member.answering.add(hub.name)
     notices = WarningNotices()
     lines: list[str] = []
+    banners: list[list[tuple[str, str]]] = []
+
+    def watch(seconds: int) -> None:
+        for _ in range(seconds):
+            bert.clock.advance(1)
+            status = result_of(bert.member.status())
+            lines.extend(each.partition(".")[0] for each in notices.update(status))
+            banners.append([(each.id, each.summary) for each in status.warnings])
+
+    for drop in range(6):
+        if drop == FLAP_COUNT:
+            del banners[:-5]
+        lose(bert, anna, monitor, at=1 + bert.clock.seconds())
+        watch(15)
+        for each in (monitor, anna) if is_server_first else (anna, monitor):
+            return_at(bert, each, at=1 + bert.clock.seconds())
+            watch(2)
+    since_flapping = {tuple(each) for each in banners}
+    watch(60)
+
+    assert since_flapping == {
+        (("partition//", PARTITIONED),),
+        (("partition//", f"{PARTITIONED}, on and off"),),
+    }
+    assert banners[-1] == []
+    # The third drop shows that the uplink is flapping.
+    assert lines == 3 * [f"Warning: {PARTITIONED}", f"Resolved: {PARTITIONED}"]
+
+
+def test_uplink_with_brief_drops_is_notified_as_a_partition_and_not_as_a_server(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    phone = Phone(bert)
+    bert.member.answering.add(hub.name)
+
+    notified = []
+    for _ in range(8):
+        lose(bert, anna, monitor, at=1 + bert.clock.seconds())
+        notified += phone.after(5)
+        for each in (anna, monitor):
+            return_at(bert, each, at=1 + bert.clock.seconds())
+        notified += phone.after(10)
+
+    assert notified == [(f"{PARTITIONED}, on and off", FLAPPING[1])]
+
+    # The uplink is repaired, but the server goes on to hang by itself.
+    for _ in range(8):
+        fail_once(bert, monitor, run=1, next_run=1)
+        phone.after(10)
+    assert summaries(bert) == [FLAPPING[0]]
+
+
+def test_crash_loop_right_after_a_partition_is_not_blamed_on_the_network(
+    team: InlineTeam,
+) -> None:
+    anna, bert, _, monitor = team.nodes.values()
+    lose(bert, anna, monitor, at=100)
+    assert shown_later(bert) == [("partition", ["#ops"])]
+    report(bert, Status.ALIVE, anna)
+
+    for run in range(FLAP_COUNT + 1):
+        start_run(bert, monitor, run)
+
+    assert summaries(bert) == [FLAPPING[0]]
+
+
+def test_brief_drops_get_a_line_although_a_laptop_stays_closed_and_so_does_a_long_one(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    bert.member.answering.add(hub.name)
+    notices = WarningNotices()
+    lines: list[str] = []
 
     def watch(seconds: int) -> None:
         for _ in range(seconds):
@@ -678,16 +753,16 @@ def test_flapping_uplink_prints_one_warning_that_stays_until_it_is_steady(
             status = result_of(bert.member.status())
             lines.extend(each.partition(".")[0] for each in notices.update(status))
 
-    for _ in range(6):
-        lose(bert, anna, monitor, at=1 + bert.clock.seconds())
-        watch(15)
-        for each in (monitor, anna) if is_server_first else (anna, monitor):
-            return_at(bert, each, at=1 + bert.clock.seconds())
-            watch(2)
-    watch(60)
+    lose(bert, anna, at=1 + bert.clock.seconds())
+    for _ in range(FLAP_COUNT + 1):
+        lose(bert, monitor, at=1 + bert.clock.seconds())
+        watch(5)
+        return_at(bert, monitor, at=1 + bert.clock.seconds())
+        watch(3)
+    lose(bert, monitor, at=1 + bert.clock.seconds())
+    watch(15)
 
-    # The third drop shows that the uplink is flapping.
-    assert lines == 3 * [f"Warning: {PARTITIONED}", f"Resolved: {PARTITIONED}"]
+    assert lines == [f"Warning: {PARTITIONED}, on and off", f"Warning: {PARTITIONED}"]
 
 
 def test_partition_names_a_member_that_had_no_time_to_return_between_two_drops(

@@ -269,7 +269,7 @@ class WarningList:
             rooms=rooms,
             is_room_only=kind.is_room_only,
             is_quiet=problem.is_quiet,
-            is_separation=kind.is_separation and problem.flapping_since is None,
+            is_separation=problem.is_separation,
         )
 
     def list(self, reader: WarningReader | None = None) -> tuple[StatusWarning, ...]:
@@ -290,6 +290,10 @@ class WarningList:
     def was_listed(self, failure: str) -> bool:
         """Return whether one of the latest ``problems`` covers a failure."""
         return any(failure in each.failures for each in self._latest)
+
+    def is_cut_off(self, name: NodeName) -> bool:
+        """Return whether one of the latest ``problems`` calls a member unreachable."""
+        return any(name in each.members for each in self._latest if each.is_separation)
 
     def _update_recurrences(self, found: dict[str, Problem]) -> None:
         now = self._now()

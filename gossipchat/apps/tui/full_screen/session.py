@@ -480,11 +480,11 @@ def _outage_status(outage: schema.StatusWarning) -> Row:
     """Render a critical warning in a few words, for the status bar."""
     if outage.code == OFFLINE.code:
         return [("bar unread", " This computer is offline ")]
+    if outage.code not in (PARTITION.code, SERVER_UNREACHABLE.code):
+        return [("bar error", " Not delivering ")]
+    if not outage.is_separation:
+        # The members may be connected at the moment, and may not be at fault.
+        return [("bar error", " Connection unstable ")]
     if outage.code == PARTITION.code:
         return [("bar error", f" {outage.name_count} unreachable ")]
-    if outage.code != SERVER_UNREACHABLE.code:
-        return [("bar error", " Not delivering ")]
-    if outage.is_separation:
-        return [("bar error", " Server unreachable ")]
-    # The server may be connected at the moment, and may not be at fault.
-    return [("bar error", " Connection unstable ")]
+    return [("bar error", " Server unreachable ")]

@@ -1,6 +1,7 @@
 """Tests of the rules by which problems become warnings."""
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.task import Clock
 
 from gossipchat.base import warnings
@@ -161,6 +162,22 @@ def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
     harness.problems.clear()
 
     assert notices.update(harness.status(started_ms=2)) == []
+
+
+@pytest.mark.parametrize(
+    ("suspects", "seconds", "is_printed"), [(0, 1, True), (1, 1, False), (1, 11, True)]
+)
+def test_line_about_a_dead_member_waits_a_little_for_those_that_are_suspected(
+    suspects: int, seconds: int, is_printed: bool
+) -> None:
+    """If they die too, one line about the partition says it all."""
+    harness = Harness()
+    harness.problems.append(warnings.MEMBERS_DEAD.problem("ben"))
+    status = replace(
+        harness.status(started_ms=0), members={"suspect": suspects}, uptime_s=seconds
+    )
+
+    assert bool(WarningNotices().update(status)) == is_printed
 
 
 @pytest.mark.parametrize(

@@ -158,8 +158,8 @@ function summarize() {
 
 /** @param {StatusWarning} outage */
 function labelOf({ code, name_count: count, is_separation: isSeparation }) {
-  if (code === "partition") return `${count} unreachable`;
-  if (code !== "server_unreachable") return "Not delivering";
-  // The server may be connected at the moment, and may not be at fault.
-  return isSeparation ? "Server unreachable" : "Connection unstable";
+  if (code !== "partition" && code !== "server_unreachable") return "Not delivering";
+  // The members may be connected at the moment, and may not be at fault.
+  if (!isSeparation) return "Connection unstable";
+  return code === "partition" ? `${count} unreachable` : "Server unreachable";
 }
