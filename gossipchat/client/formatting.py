@@ -450,8 +450,8 @@ def format_person_change(person: schema.PersonInfo) -> str:
     nick = escape_invisible(person.nick)
     if person.is_removed:
         return f"{nick} is no longer here"
-    if not person.reachable:
-        return f"{nick} is offline"
+    if person.absence:
+        return f"{nick} is {person.absence}"
     node = escape_invisible(person.node or "")
     rooms = escape_controls(" ".join(person.rooms)) or "no rooms"
     availability = escape_controls(format_availability(person))
@@ -460,8 +460,8 @@ def format_person_change(person: schema.PersonInfo) -> str:
 
 def format_availability(person: schema.PersonInfo) -> str:
     """Explain why a person may not respond, as in ``away: lunch``."""
-    if not person.reachable:
-        return "offline"
+    if person.absence:
+        return person.absence
     return "" if person.away is None else f"away: {person.away}"
 
 

@@ -84,6 +84,7 @@ def with_rooms(caller: Caller, info: schema.PersonInfo) -> schema.PersonInfo:
 @HANDLERS.register
 def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
     people = caller.node.people
+    caller.member.warnings.problems()  # They say whose devices are cut off.
     if request.online:
         initial = [presence.person for presence in people.presence.all()]
     else:
@@ -464,6 +465,7 @@ def _device_info(caller: Caller, person: Person, key: AuthorKey) -> schema.Devic
         is_primary=key == person.primary_device,
         host=None if node == key else node.hex(),
         is_running=is_running,
+        is_cut_off=member is not None and caller.member.warnings.is_cut_off(name),
         last_seen=last_seen,
         version=None if announced is None else announced.version,
     )

@@ -1,5 +1,7 @@
 """The requests about people, accounts and sessions, and their results."""
 
+from enum import StrEnum
+
 from gossipchat.api.requests.base import (
     Access,
     Done,
@@ -16,6 +18,15 @@ from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.team.person import PersonId, PersonKind, Role
 
 
+class Absence(StrEnum):
+    """Why a person is not online, in the words that every client uses."""
+
+    NOT_IN_CHAT = "not in chat"
+    """Their computer receives their messages, but they have no client open."""
+    UNREACHABLE = "unreachable"
+    OFFLINE = "offline"
+
+
 class DeviceInfo(Result, frozen=True, kw_only=True):
     """A node that a person uses, or a device that another node hosts for them."""
 
@@ -27,8 +38,10 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
     host: str | None = None
     """For a hosted device, the ID of its host, whose name it has."""
     is_running: bool = False
-    """Whether this node can reach the device or its host. Like the next two fields, it
+    """Whether this node can reach the device or its host. Like the fields below, it
     causes no update in a stream."""
+    is_cut_off: bool = False
+    """Whether a warning says that it is unreachable, although it may be running."""
     last_seen: IsoTime | None = None
     """When this node lost contact with it, unless it is running or was never seen."""
     version: str | None = None
@@ -77,6 +90,21 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     """The public rooms that the person is in. Only ``people`` lists them."""
     away: Stable[str | None] = None
     since: IsoTime | None = None
+
+    @property
+    def absence(self) -> Absence | None:
+        """Why the person is not online, or None if they are."""
+        if self.reachable:
+            return None
+        running = [
+            each for each in self.devices if each.is_running and not each.is_cut_off
+        ]
+        has_computer = any(each.host is None for each in running)
+        if has_computer and self.kind is PersonKind.OWNER:
+            return Absence.NOT_IN_CHAT
+        if not running and any(each.is_cut_off for each in self.devices):
+            return Absence.UNREACHABLE
+        return Absence.OFFLINE
 
     def describe_devices(self) -> str:
         """List the devices by name, and mark the primary one if there are several."""

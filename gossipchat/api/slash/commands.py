@@ -239,10 +239,10 @@ async def msg(call: CommandCall) -> InputResult:
     if not text:
         return await _switch_to(call.caller, recipient.conversation)
     sent = await _send_direct_message(call, recipient, text)
-    if recipient.reachable:
-        line = f"Sent to {recipient.nick}."
+    if absence := recipient.absence:
+        line = f"{recipient.nick} is {absence} and will see your message later."
     else:
-        line = f"{recipient.nick} is offline and will get your message later."
+        line = f"Sent to {recipient.nick}."
     return InputResult(sent=sent, lines=(line,))
 
 
@@ -689,13 +689,9 @@ async def who(call: CommandCall) -> InputResult:
         target = f"@{target}"
     match caller.view.names.resolve(target):
         case PublicRoom() as room:
-            online: list[str] = []
-            offline: list[str] = []
-            for member in caller.view.rooms.members(room):
-                presence = caller.node.people.presence.get(member)
-                nicks = online if presence and presence.reachable else offline
-                nicks.append(caller.node.people.table.get(member).nick)
-            return _show(*descriptions.describe_presence(room.name, online, offline))
+            in_room = map(caller.node.people.table.get, caller.view.rooms.members(room))
+            infos = (people.person_info(caller, each) for each in in_room)
+            return _show(*descriptions.describe_presence(room.name, infos))
         case PrivateRoom() as room:
             members = conversations.private_room_info(caller, room)
             return _show(*describe_private_room(members, slash_commands_for(members)))

@@ -1,6 +1,7 @@
 """The text that slash commands show."""
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 
 from gossipchat.api import schema
 from gossipchat.base.wording import join_with_and, pluralize
@@ -36,15 +37,17 @@ def describe_notifications(conversation: Conversation, level: NotifyLevel) -> st
     return "You'll be notified about mentions and replies in this conversation."
 
 
-def describe_presence(
-    room: str, present: Sequence[str], offline: Sequence[str]
-) -> list[str]:
+def describe_presence(room: str, people: Iterable[schema.PersonInfo]) -> list[str]:
     """List the members of a public room, starting with those who are online."""
+    nicks: dict[schema.Absence | None, list[str]] = defaultdict(list)
+    for person in people:
+        nicks[person.absence].append(person.nick)
     lines = [f"Nobody is online in {room}."]
-    if present:
-        lines = [f"Online in {room}: {_list_nicks(present)}"]
-    if offline:
-        lines.append(f"Offline: {_list_nicks(offline)}")
+    if nicks[None]:
+        lines = [f"Online in {room}: {_list_nicks(nicks[None])}"]
+    for absence in schema.Absence:
+        if nicks[absence]:
+            lines.append(f"{absence.capitalize()}: {_list_nicks(nicks[absence])}")
     return lines
 
 
@@ -60,8 +63,8 @@ def describe_person(person: schema.PersonInfo) -> list[str]:
     label = f"{person.nick} ({person.name})" if person.name else person.nick
     if person.is_removed:
         lines = [f"{label} is no longer here."]
-    elif not person.reachable:
-        lines = [f"{label} is offline."]
+    elif person.absence:
+        lines = [f"{label} is {person.absence}."]
     else:
         lines = [f"{label} is online on {person.node}."]
     if person.kind is schema.PersonKind.BOT:

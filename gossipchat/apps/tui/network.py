@@ -12,6 +12,8 @@ from collections.abc import Container, Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.apps.tui.views import ALIVE, LEFT, SUSPECT
 
@@ -110,13 +112,15 @@ class NetworkSummary:
             if each.member is not None and each.member.status == SUSPECT
         )
 
-    def is_partitioned(self, person: schema.PersonInfo) -> bool:
-        """Return whether a person has a device behind a partition, and none online."""
-        ids = (device.host or device.id for device in person.devices)
-        devices = [self._by_id[id] for id in ids if id in self._by_id]
-        if any(device.state is DeviceState.ONLINE for device in devices):
-            return False
-        return any(device.is_partitioned for device in devices)
+    def with_current_devices(self, person: schema.PersonInfo) -> schema.PersonInfo:
+        """Add the changes of a person's devices, which the ``people`` stream omits."""
+        devices = []
+        for each in person.devices:
+            device = self._by_id.get(each.host or each.id)
+            is_running = device is not None and device.is_connected
+            is_cut_off = device is not None and device.is_partitioned
+            devices.append(replace(each, is_running=is_running, is_cut_off=is_cut_off))
+        return replace(person, devices=tuple(devices))
 
 
 def _roster_devices(

@@ -19,12 +19,14 @@ RECONNECTED = "Reconnected."
 
 JOINED = "joined"
 CAME_ONLINE = "came online"
+NO_LONGER_IN_CHAT = "is no longer in chat"
 
 MAX_MERGED_NAMES = 100
 
 PLURAL_ACTIONS = {
     JOINED: JOINED,
     CAME_ONLINE: CAME_ONLINE,
+    NO_LONGER_IN_CHAT: "are no longer in chat",
     "is back": "are back",
     "went offline": "went offline",
 }

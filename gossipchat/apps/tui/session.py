@@ -25,7 +25,7 @@ from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
 from gossipchat.apps.tui.member_notices import MemberNotices
-from gossipchat.apps.tui.network import DeviceState, NetworkSummary
+from gossipchat.apps.tui.network import NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import InputQueue, Outgoing, now_ms
 from gossipchat.apps.tui.reading import InputReporter
@@ -298,9 +298,7 @@ class ChatSession(ABC):
         """Explain why a person may not respond, if that is known."""
         if not self.is_current:
             return ""
-        if not person.reachable and self.network.is_partitioned(person):
-            return DeviceState.UNREACHABLE
-        return format_availability(person)
+        return format_availability(self.network.with_current_devices(person))
 
     # --- The node's streams -----------------------------------------------------------
 
@@ -339,10 +337,12 @@ class ChatSession(ABC):
     def handle_person(self, person: schema.PersonInfo) -> None:
         """Record a person's details, and show a notice about what has changed."""
         self._network = None
+        previous = self.people.by_id.get(person.id)
         lines = self.people.handle_update(person, self.current)
-        # A restarted node reports that its sessions have ended. "Went offline" would
-        # contradict the notice that it is back.
-        if person.online or self._is_team or not self.member_notices.is_about(person):
+        # People come and go with their node, whose own notice says so.
+        has_come_or_gone = previous is not None and previous.online != person.online
+        is_repeat = has_come_or_gone and self.member_notices.is_about(person)
+        if self._is_team or not is_repeat:
             self._show_all(lines)
 
     def handle_member(self, member: schema.MemberInfo) -> None:

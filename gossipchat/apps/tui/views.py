@@ -21,6 +21,7 @@ from gossipchat.api.private_room_text import (
 from gossipchat.apps.tui.notices import (
     CAME_ONLINE,
     JOINED,
+    NO_LONGER_IN_CHAT,
     PresenceNotice,
     notice,
 )
@@ -182,7 +183,8 @@ def _describe_presence_change(
         # because their laptop is asleep.
         return None
     if not person.online:
-        return "went offline"
+        is_receiving = person.absence is schema.Absence.NOT_IN_CHAT
+        return NO_LONGER_IN_CHAT if is_receiving else "went offline"
     if previous.nick != person.nick:
         return f"changed their nick from {escape_invisible(previous.nick)}"
     if previous.away == person.away:

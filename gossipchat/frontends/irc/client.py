@@ -122,6 +122,7 @@ class IrcClient:
         self.connected_at = gateway.reactor.seconds()
         self.is_signed_in = False
         self._cleanups: list[Unsubscribe] = []
+        self._devices_seen: object = None
         gateway.clients.add(self)
 
     @property
@@ -218,8 +219,19 @@ class IrcClient:
             schema.PrivateRoomsRequest(follow=True), channels.handle_private_room
         )
         await follow(schema.WatchStatusRequest(), health.handle_status)
+        await follow(schema.WatchStatusRequest(), self._refresh_absences)
         await follow(schema.PartitionsRequest(follow=True), health.handle_partition)
         await follow(
             schema.ConversationsRequest(follow=True), health.handle_conversation
         )
         await self.relay.start()
+
+    async def _refresh_absences(self, status: schema.NodeStatus) -> None:
+        """Reload the people, whose stream omits the changes of their devices."""
+        cut_off = [each.members for each in status.warnings if each.is_separation]
+        live = sum(status.members.get(each, 0) for each in ("alive", "suspect"))
+        devices = (live, status.unreachable, cut_off)
+        if devices != self._devices_seen:
+            self._devices_seen = devices
+            for person in await self.api.fetch(schema.PeopleRequest(rooms=False)):
+                await self.channels.handle_person(person)

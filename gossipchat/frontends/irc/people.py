@@ -72,6 +72,6 @@ def describe_absence(person: schema.PersonInfo) -> str | None:
 
     People stay in their rooms while they are offline, so IRC shows them as away.
     """
-    if not person.reachable:
-        return "Offline; messages will be delivered later"
+    if person.absence:
+        return f"{person.absence.capitalize()}; will see your messages later"
     return None if person.away is None else person.away or "Away"

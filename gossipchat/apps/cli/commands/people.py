@@ -33,7 +33,8 @@ def people(session: NodeSession, online: bool, follow: bool) -> None:
     node last saw it running.
 
     A person is online while one of their clients is connected, and for 10 minutes after
-    sending a message without one. The people on a dead node are offline.
+    sending a message without one. Otherwise, they are not in chat if their computer is
+    connected, unreachable if it is behind a partition, and else offline.
     """
     request = schema.PeopleRequest(online=online, follow=follow)
     if follow:

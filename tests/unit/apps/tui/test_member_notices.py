@@ -66,7 +66,7 @@ def test_restart_of_the_local_node_is_not_announced_as_a_failure_of_others() -> 
     assert notices.take(inf) == []
 
 
-def test_restarted_member_is_not_also_said_to_have_gone_offline() -> None:
+def test_person_is_not_also_said_to_go_and_come_with_their_restarted_node() -> None:
     """The others learn only from the restarted node that its sessions have ended."""
     ui = SessionDriver()
     ui.node.add_user("bob", "web", "lobby")
@@ -77,6 +77,7 @@ def test_restarted_member_is_not_also_said_to_have_gone_offline() -> None:
     assert bob.online
 
     ui.session.handle_person(replace(bob, online=False))
+    ui.session.handle_person(bob)
     ui.session.show_member_changes(inf)
 
     assert ui.refresh() == ["-- web went offline", "-- web is back"]

@@ -82,11 +82,13 @@ export function presenceOf(person) {
   if (!isCurrent.value) return "unknown";
   if (person.online && person.reachable) return person.away ? "away" : "online";
   // A node that is connected gets the person's messages, even if they have no client open.
-  const computers = person.devices.filter(({ host }) => !host);
-  const isReceiving = computers.some(({ id }) => devicesById.value.get(id)?.state === "online");
-  if (isReceiving && person.kind === "owner") return "idle";
+  const reached = person.devices.filter(({ id, host }) => {
+    const device = devicesById.value.get(host ?? id);
+    return device && isConnected(device);
+  });
+  if (person.kind === "owner" && reached.some(({ host }) => !host)) return "idle";
   const states = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id)?.state);
-  return states.includes("unreachable") && !states.includes("online") ? "unreachable" : "offline";
+  return reached.length === 0 && states.includes("unreachable") ? "unreachable" : "offline";
 }
 
 /**
