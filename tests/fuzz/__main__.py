@@ -33,7 +33,12 @@ INSTRUMENTED = (
     "gossipchat.team.joining.join_messages",
     "gossipchat.gossip.wire",
     "twisted.web.http",
-    "wsproto",
+    # wsproto.connection only names the frames. Instrumenting it would enlarge the
+    # generator that it creates for each read, which would count as the node's memory.
+    "wsproto.extensions",
+    "wsproto.frame_protocol",
+    "wsproto.handshake",
+    "wsproto.utilities",
 )
 
 
