@@ -1,5 +1,5 @@
 """
-Run a node as a process of its own.
+Run a node as a process of its own, with or without chat.
 
 Start reading at ``service``, to which ``chat_service`` adds chat.
 """

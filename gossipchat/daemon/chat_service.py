@@ -1,11 +1,11 @@
 """The Twisted service that runs a node with chat."""
 
+from gossipchat.daemon.next_steps import client_command, next_steps
+from gossipchat.daemon.service import MemberService
 from gossipchat.member.async_utils import CoalescedCall
 from gossipchat.member.config.settings import NodeSettings
 from gossipchat.member.saved_state import MemberStorage
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.next_steps import client_command, next_steps
-from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.machines import find_team, team_of
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.team.enrollment import OwnerServices

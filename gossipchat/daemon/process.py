@@ -34,8 +34,8 @@ from gossipchat.base.system.signals import (
     catch_signals,
 )
 from gossipchat.base.types import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE
+from gossipchat.daemon.pid_file import lock_pid_file
 from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.node.daemon.pid_file import lock_pid_file
 
 log = Logger()
 

@@ -31,6 +31,10 @@ from gossipchat.base.system.data_files import HAD_KEY_FILE, KEYRING_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
+from gossipchat.daemon.event_handlers import EventHandlers
+from gossipchat.daemon.installation import Installation
+from gossipchat.daemon.next_steps import next_steps
+from gossipchat.daemon.process import ProcessControl, notify_systemd
 from gossipchat.member.async_utils import CoalescedCall, deferred
 from gossipchat.member.changes import Change, ChangeKind
 from gossipchat.member.config.settings import (
@@ -47,10 +51,6 @@ from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.running import RunningMember
 from gossipchat.member.saved_state import MemberFileStorage, MemberStorage
 from gossipchat.member.team import TeamMembership
-from gossipchat.node.daemon.event_handlers import EventHandlers
-from gossipchat.node.daemon.installation import Installation
-from gossipchat.node.daemon.next_steps import next_steps
-from gossipchat.node.daemon.process import ProcessControl, notify_systemd
 from gossipchat.node.datadir.auto_listen import (
     ListenPlan,
     local_seed_advice,
@@ -212,12 +212,12 @@ class MemberService(Service):
 
     def _prepare_server(self) -> None:
         # Only a server or the device of a team needs the code for rosters.
-        from gossipchat.node.daemon.server_mode import prepare_server
+        from gossipchat.daemon.server_mode import prepare_server
 
         self.member.keyring = prepare_server(self.member.settings)
 
     def _save_server_options(self) -> None:
-        from gossipchat.node.daemon.server_mode import save_server_options
+        from gossipchat.daemon.server_mode import save_server_options
 
         save_server_options(self._configured)
 

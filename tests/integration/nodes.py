@@ -11,10 +11,10 @@ from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.daemon.chat_service import ChatService
+from gossipchat.daemon.service import MemberService
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.chat_service import ChatService
-from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.tap import NodeOptions, build_service
 from gossipchat.team.joining.join_code import JoinCode

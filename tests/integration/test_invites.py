@@ -19,10 +19,10 @@ from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.api.handlers.invites import describe_code
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address
+from gossipchat.daemon.chat_service import ChatService
+from gossipchat.daemon.service import MemberService
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
 from gossipchat.member.net.joins import send_invite_query
-from gossipchat.node.daemon.chat_service import ChatService
-from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
 from gossipchat.node.machines import TEAM, team_of
 from gossipchat.node.services.people.accounts import SessionKind

@@ -30,10 +30,10 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.model.room_view import RoomState
+from gossipchat.daemon.service import MemberService
 from gossipchat.gossip.wire.keyring import format_keyring_file
 from gossipchat.member.state_files import replace_file
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.machines import team_of
 from gossipchat.node.services.people.accounts import SessionKind

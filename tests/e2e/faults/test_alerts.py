@@ -399,5 +399,5 @@ def test_metrics_and_event_handler_modules_are_not_imported_when_disabled(
 ) -> None:
     lab.command_prefixes["anna"] = ("env", "PYTHONPROFILEIMPORTTIME=1")
     output = lab.start("anna").output()
-    assert "gossipchat.node.daemon.service" in output
+    assert "gossipchat.daemon.service" in output
     assert re.findall(r"prometheus_client|\.metrics|node\.handlers", output) == []

@@ -6,13 +6,13 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.member.config.settings import EventHandler
-from gossipchat.node.daemon.event_handlers import (
+from gossipchat.daemon.event_handlers import (
     MAX_QUEUED_EVENTS,
     SLOW_HANDLER_THRESHOLD,
     EventHandlers,
 )
+from gossipchat.gossip.membership.events import QueryReceived
+from gossipchat.member.config.settings import EventHandler
 
 
 def test_event_queue_of_a_slow_handler_is_bounded() -> None:

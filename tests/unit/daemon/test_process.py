@@ -10,7 +10,7 @@ import pytest
 PRELUDE = """
 import os
 
-from gossipchat.node.daemon.process import StartupReporter
+from gossipchat.daemon.process import StartupReporter
 
 reporter = StartupReporter()
 """
@@ -90,7 +90,7 @@ def test_only_a_stop_signal_cancels_a_pending_restart(
     """SIGHUP also arrives just after the restart, before any handler is installed."""
     program = f"""
 import os, signal
-from gossipchat.node.daemon.process import ProcessControl
+from gossipchat.daemon.process import ProcessControl
 
 if "RESTARTED" in os.environ:
     signal.raise_signal(signal.SIGHUP)
