@@ -61,8 +61,8 @@ from gossipchat.node.datadir.data_switch import (
     stage_switch,
 )
 from gossipchat.node.datadir.team_files import read_team
+from gossipchat.node.services.alerts.webhooks import read_webhooks
 from gossipchat.node.services.people.accounts import read_sessions
-from gossipchat.node.services.webhooks import read_webhooks
 from gossipchat.node.times import iso_time, parse_iso_time
 from gossipchat.storage.engine import database
 from gossipchat.storage.people import read_people

@@ -28,17 +28,17 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.frontends.web.slack_payloads import parse_request
 from gossipchat.gossip.log.chains import TipsByDevice
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
-from gossipchat.node.services.people.accounts import Login, SessionKind
-from gossipchat.node.services.push import PushSubscription
-from gossipchat.node.services.team.host import CreateLink, OfferDevice
-from gossipchat.node.services.team.host_requests import Asker, HostRequest
-from gossipchat.node.services.web_push import Target
-from gossipchat.node.services.webhooks import (
+from gossipchat.node.services.alerts.push import PushSubscription
+from gossipchat.node.services.alerts.web_push import Target
+from gossipchat.node.services.alerts.webhooks import (
     AddWebhook,
     Destination,
     RemoveWebhook,
     WebhookAdded,
 )
+from gossipchat.node.services.people.accounts import Login, SessionKind
+from gossipchat.node.services.team.host import CreateLink, OfferDevice
+from gossipchat.node.services.team.host_requests import Asker, HostRequest
 from gossipchat.team.person import OWNER, PersonId, person_id
 from testbed.aging.devices import (
     LINGER_SECONDS,

@@ -123,7 +123,7 @@ PLANTED_BUGS = {
     ),
     "keeps_a_removed_webhook": PlantedBug(
         SourceEdit(
-            "node/services/webhooks.py",
+            "node/services/alerts/webhooks.py",
             "await self._revocations.revoke([request.id])",
             "pass",
         ),

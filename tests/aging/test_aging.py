@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.chat.core.events import RevocationsFound
-from gossipchat.node.services.webhooks import URL_PATH
+from gossipchat.node.services.alerts.webhooks import URL_PATH
 from testbed.aging.ledger import Ledger, Shown
 from testbed.aging.real_nodes import install, new_fast_directory, read_everything
 from testbed.aging.server import ALERT_ROOM, SERVER, RunningServer, TeamWithServer

@@ -74,7 +74,7 @@ def test_only_known_modules_can_make_tls_connections() -> None:
         "gossipchat/frontends/web/certificates/authority.py",
         "gossipchat/member/net/links/link.py",
         "gossipchat/member/net/threaded_tls.py",
-        "gossipchat/node/services/web_push.py",
+        "gossipchat/node/services/alerts/web_push.py",
     }
 
 

@@ -36,9 +36,13 @@ from gossipchat.member.state_files import replace_file
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.machines import team_of
+from gossipchat.node.services.alerts.push import PushSubscription
+from gossipchat.node.services.alerts.webhooks import (
+    AddWebhook,
+    Destination,
+    RemoveWebhook,
+)
 from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.node.services.push import PushSubscription
-from gossipchat.node.services.webhooks import AddWebhook, Destination, RemoveWebhook
 from gossipchat.storage.engine.database import set_mark
 from gossipchat.storage.log.local_feed import renew_marker
 from gossipchat.storage.writing.tables import LogTables

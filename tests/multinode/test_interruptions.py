@@ -28,7 +28,7 @@ from gossipchat.member.monitoring.warning_list import (
     IDLE_CHECK_INTERVAL,
 )
 from gossipchat.member.running import RunningMember
-from gossipchat.node.services.webhooks import AddWebhook, Destination
+from gossipchat.node.services.alerts.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder

@@ -6,10 +6,10 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model import notifier
 from gossipchat.chat.model.notification_info import NotificationInfo
+from gossipchat.node.services.alerts.push import TEST_NOTIFICATION
+from gossipchat.node.services.alerts.web_push import is_private
 from gossipchat.node.services.messaging.attention import ATTENTION_SPAN
 from gossipchat.node.services.messaging.notifications import ANNOUNCEMENT_RETRY_DELAY
-from gossipchat.node.services.push import TEST_NOTIFICATION
-from gossipchat.node.services.web_push import is_private
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam

@@ -8,8 +8,8 @@ from gossipchat.base.types import RoomName
 from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
 from gossipchat.node.machines import chat_of
+from gossipchat.node.services.alerts.webhooks import Destination, find_private_room
 from gossipchat.node.services.team.removal_text import describe_stranded
-from gossipchat.node.services.webhooks import Destination, find_private_room
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 

@@ -8,7 +8,7 @@ from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.base.errors import RefusedError
 from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.services.push import PushSubscription
+from gossipchat.node.services.alerts.push import PushSubscription
 
 HANDLERS = Handlers()
 

@@ -21,7 +21,7 @@ from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
 from gossipchat.chat.model.room_view import RoomMember
 from gossipchat.member.async_utils import poll_until
-from gossipchat.node.services.webhooks import (
+from gossipchat.node.services.alerts.webhooks import (
     IS_MISSING,
     URL_PATH,
     AddWebhook,

@@ -37,7 +37,7 @@ from gossipchat.frontends.preauth_limits import Slot
 from gossipchat.frontends.web.slack_payloads import parse_request
 from gossipchat.member.async_utils import Wakeup
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.webhooks import URL_PATH, Webhook
+from gossipchat.node.services.alerts.webhooks import URL_PATH, Webhook
 
 log = Logger()
 

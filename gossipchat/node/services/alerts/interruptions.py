@@ -35,13 +35,13 @@ from gossipchat.member.monitoring.flapping import STEADY_SECONDS
 from gossipchat.member.monitoring.warning_list import WarningReader
 from gossipchat.member.net.addresses import is_local_address, source_address_for
 from gossipchat.member.running import RunningMember
+from gossipchat.node.services.alerts.own_crashes import OwnCrashes
+from gossipchat.node.services.alerts.push import PushSubscriptions
+from gossipchat.node.services.alerts.unstable_members import UnstableMembers
+from gossipchat.node.services.alerts.webhooks import MAX_WEBHOOKS
 from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.own_crashes import OwnCrashes
 from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.push import PushSubscriptions
 from gossipchat.node.services.team.servers import Servers
-from gossipchat.node.services.unstable_members import UnstableMembers
-from gossipchat.node.services.webhooks import MAX_WEBHOOKS
 from gossipchat.team.person import PersonId, Role
 
 SAME_FAILURE = 10.0

@@ -44,7 +44,7 @@ from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.team.person import PersonId
 
 if TYPE_CHECKING:
-    from gossipchat.node.services.web_push import PushClient, Target
+    from gossipchat.node.services.alerts.web_push import PushClient, Target
 
 log = Logger()
 
@@ -274,7 +274,7 @@ class PushSubscriptions:
     async def _notify(self, session: str, notification: NotificationInfo) -> None:
         """Send a notification, and fail only if it is worth sending again."""
         await self._load_client()
-        from gossipchat.node.services.web_push import PushRejectedError
+        from gossipchat.node.services.alerts.web_push import PushRejectedError
 
         if self.subscription_of(session) is not None:
             with suppress(PushRejectedError):
@@ -283,7 +283,10 @@ class PushSubscriptions:
     @deferred
     async def _send(self, session: str, notification: NotificationInfo) -> None:
         client = await self._load_client()
-        from gossipchat.node.services.web_push import PushError, SubscriptionGoneError
+        from gossipchat.node.services.alerts.web_push import (
+            PushError,
+            SubscriptionGoneError,
+        )
 
         subscription = self.subscription_of(session)
         if subscription is None or not self._accounts.is_valid(session):
@@ -324,7 +327,7 @@ class PushSubscriptions:
         """Create the client on first use, in a thread, because its imports are slow."""
 
         def load() -> PushClient:
-            from gossipchat.node.services.web_push import PushClient
+            from gossipchat.node.services.alerts.web_push import PushClient
 
             allows_private = self._member.settings.allow_private_push
             reactor = self._member.reactor
@@ -345,6 +348,6 @@ class PushSubscriptions:
 
 
 def _target_of(subscription: PushSubscription) -> Target:
-    from gossipchat.node.services.web_push import Target
+    from gossipchat.node.services.alerts.web_push import Target
 
     return Target(subscription.endpoint, subscription.p256dh, subscription.auth)

@@ -19,6 +19,7 @@ from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.member.async_utils import CoalescedCall, Watchers
 from gossipchat.member.monitoring.flapping import FlapDetector
 from gossipchat.member.running import RunningMember
+from gossipchat.node.services.messaging.outages import CountedFailure
 
 WITNESS_INTERVAL = 2.0
 """Seconds for which a member must stay lost after a witness has answered. When this
@@ -26,16 +27,6 @@ node's own network returns, one of the two is bound to be the first to answer.""
 
 MAX_WATCHED = 256
 """Maximum number of watched members, because a member can invent webhooks."""
-
-
-class CountedFailure(Struct, frozen=True, kw_only=True):
-    """A member was lost or has restarted, and this node's network was not the cause."""
-
-    member: Member
-    was_lost: bool
-    """False if the member restarted before this node had listed it as dead or left."""
-    is_flapping: bool
-    """Whether this failure and the ones before it are frequent enough for a warning."""
 
 
 class _Watched(Struct, kw_only=True):

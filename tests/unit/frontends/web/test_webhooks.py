@@ -26,7 +26,7 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.web.webhooks import MAX_POST_BYTES
-from gossipchat.node.services.webhooks import (
+from gossipchat.node.services.alerts.webhooks import (
     IS_MISSING,
     REFUSAL_UNHEALTHY_DURATION,
     REFUSAL_WARNING_DURATION,

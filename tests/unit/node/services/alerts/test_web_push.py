@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.node.services.web_push import _parse_response
+from gossipchat.node.services.alerts.web_push import _parse_response
 
 
 @pytest.mark.parametrize("line_break", [b"\r\n", b"\n", b"\r"])

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import NotPersistedError, RefusedError, StorageError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Invitation, Kick, Notice, RoleChange
-from gossipchat.node.services.webhooks import (
+from gossipchat.node.services.alerts.webhooks import (
     MAX_WEBHOOKS,
     AddWebhook,
     Destination,
