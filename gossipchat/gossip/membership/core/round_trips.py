@@ -74,13 +74,13 @@ refuting suspicions."""
 SURVEY_SIZE = 16
 """Number of other members that are measured when a path has become slow."""
 
-SMALL_CLUSTER_SIZE = 64
+MAX_SIZE_TO_MEASURE_AT_ONCE = 64
 """Largest cluster in which all nodes can measure the same member at the same moment."""
 
 SECONDS_PER_MEASURING_NODE = 0.002
-"""In a cluster above ``SMALL_CLUSTER_SIZE``, each node delays measuring a member by a
-random time of up to this many seconds per node. This spreads out the pings that the
-member gets."""
+"""In a cluster above ``MAX_SIZE_TO_MEASURE_AT_ONCE``, each node delays measuring a
+member by a random time of up to this many seconds per node. This spreads out the pings
+that the member gets."""
 
 
 # --- Timeouts -------------------------------------------------------------------------
@@ -171,7 +171,7 @@ def handle_member_responding(
     if member is None or member.key is None:
         return []
     cluster_size = state.members.live_count
-    is_small_cluster = cluster_size <= SMALL_CLUSTER_SIZE
+    is_small_cluster = cluster_size <= MAX_SIZE_TO_MEASURE_AT_ONCE
     if not event.refuted:
         is_needed = is_small_cluster and not member.path_rtts
         return _start_measurement(state, member, now) if is_needed else []

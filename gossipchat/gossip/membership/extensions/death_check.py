@@ -48,7 +48,7 @@ DEATH_CHECKS = Limit(name="death checks", per_second=2.0, burst=8)
 """The rate at which reports of a death are checked. Further reports wait for a
 verification."""
 
-SMALL_CLUSTER_SIZE = 2 * DEATH_CHECKS.burst
+MAX_SIZE_TO_CHECK_EVERY_VERDICT = 2 * DEATH_CHECKS.burst
 """Largest cluster in which each node can check every verdict of a partition."""
 
 MAX_FAST_DEATH_CHECK = 0.15
@@ -193,7 +193,7 @@ def _is_reliable(
     if state.healing.progress.is_under_way(now):
         return False
     # During a partition, a verdict waits for the limit on frames, and gets stale.
-    is_small = len(state.members) <= SMALL_CLUSTER_SIZE
+    is_small = len(state.members) <= MAX_SIZE_TO_CHECK_EVERY_VERDICT
     can_check = is_small and state.pace.wait(DEATH_CHECKS, now) == 0
     return not (can_check and state.is_detecting_partition(now))
 

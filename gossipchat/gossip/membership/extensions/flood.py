@@ -44,7 +44,7 @@ BULK_FRAMES_PER_ROUND = 3
 """Number of frames that count as a round during joins or the failure of a group,
 however many links a node has. Those changes come in long runs."""
 
-SMALL_CLUSTER_SIZE = 32
+MAX_SIZE_WITHOUT_BULK_PACING = 32
 """Largest cluster in which such runs are too short to be worth slowing down."""
 
 MERGE_WAIT = 0.03
@@ -281,7 +281,7 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _share_of_round(state: MembershipState, items: list[FloodItem]) -> float:
-    is_small = state.members.live_count <= SMALL_CLUSTER_SIZE
+    is_small = state.members.live_count <= MAX_SIZE_WITHOUT_BULK_PACING
     has_status_change = any(isinstance(item, ShortClaim) for item in items)
     if is_small or (has_status_change and not state.is_group_failure):
         return 1 / len(state.links)

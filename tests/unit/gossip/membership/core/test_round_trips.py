@@ -10,8 +10,8 @@ from gossipchat.gossip.effects import LinkLost, LinkMade, SendOverLinks, Stalled
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.round_trips import (
     MAX_ACK_TIMEOUT,
+    MAX_SIZE_TO_MEASURE_AT_ONCE,
     MEASUREMENTS,
-    SMALL_CLUSTER_SIZE,
     ack_timeout,
 )
 from gossipchat.gossip.membership.events import OpenStream, Status, StreamFailed
@@ -167,7 +167,7 @@ def test_node_that_has_just_stalled_does_not_measure_a_member_that_refutes() -> 
 
 
 def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
-    names = b.numbered_names(3 * SMALL_CLUSTER_SIZE)
+    names = b.numbered_names(3 * MAX_SIZE_TO_MEASURE_AT_ONCE)
     node = Harness(b.quiet_config(probe_interval=900.0))
     node.start().add_nodes(*names).advance(15)
 

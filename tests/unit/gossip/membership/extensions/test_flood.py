@@ -12,9 +12,9 @@ from gossipchat.gossip.membership.events import AddressChanged, Status
 from gossipchat.gossip.membership.extensions.claims import HEALS, send_heal
 from gossipchat.gossip.membership.extensions.flood import (
     BULK_FRAMES_PER_ROUND,
+    MAX_SIZE_WITHOUT_BULK_PACING,
     REPLAY_PERIOD,
     ROUNDS,
-    SMALL_CLUSTER_SIZE,
     short_alive,
 )
 from gossipchat.gossip.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
@@ -221,7 +221,7 @@ def test_group_that_was_lost_long_ago_does_not_discredit_accusations() -> None:
 
 def test_run_of_joins_costs_no_more_frames_if_the_node_has_more_links() -> None:
     """Ten members join per second for 10 seconds, and every peer learns of them all."""
-    members = [f"member{number}" for number in range(SMALL_CLUSTER_SIZE)]
+    members = [f"member{number}" for number in range(MAX_SIZE_WITHOUT_BULK_PACING)]
     peers = members[:9]
     node = linked_node(*members).link_to(*peers)
     earlier = len(node.effects.frames(Claims))
