@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from itertools import filterfalse
+from typing import NamedTuple
 
 from msgspec import field
 from msgspec.structs import replace
@@ -201,13 +202,21 @@ def offline_members(status: NodeStatus) -> list[str]:
     return [name for name in status.unreachable if name not in named]
 
 
+class _Shown(NamedTuple):
+    """A listed warning, and what the reader has been told about it."""
+
+    warning: StatusWarning
+    told: StatusWarning
+    """The warning whose line the reader has for this one."""
+    changed_at: float
+    """The node's uptime when the warning's members last changed."""
+
+
 class WarningNotices:
     """Tell a client that can only append when each warning begins and ends."""
 
     def __init__(self) -> None:
-        self._shown: dict[str, StatusWarning] = {}
-        self._announced: dict[str, StatusWarning] = {}
-        """For each shown warning, the one whose line the reader has for it."""
+        self._shown: dict[str, _Shown] = {}
         self._started_ms = 0
 
     def update(
@@ -229,36 +238,79 @@ class WarningNotices:
         listed = status.warnings if shown is None else shown
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
-        announced = self._announced
-        self._announced = {}
         self._shown = {}
-        new = []
-        for each in filterfalse(_is_everyday, listed):
-            replaced = (announced[old.id] for old in ended)
-            told = next((old for old in replaced if _covers(old, each)), None)
-            if before := previous.get(each.id):
-                # "On and off" lists fewer members than the drops before and after it.
-                known = announced[each.id] if _is_series(before) else before
-                told = told if _has_spread(known, each) else announced[each.id]
-            if told is None:
-                if before is None and _is_provisional(each, status):
-                    continue
-                new.append(each.line)
-            self._shown[each.id] = each
-            self._announced[each.id] = told or each
+        lines = []
+        for warning in filterfalse(_is_everyday, listed):
+            lines += self._announce(warning, status, previous.get(warning.id), ended)
         # An outage's warning also ends when another one takes its place.
         is_replaced = any(
-            each.is_outage and id not in previous for id, each in self._shown.items()
+            each.warning.is_outage and id not in previous
+            for id, each in self._shown.items()
         )
-        resolved = [
-            f"Resolved: {announced[each.id].summary}."
-            for each in ended
-            if announced[each.id] not in self._announced.values()
-            if not (each.is_outage and is_replaced)
+        if is_replaced:
+            ended = [each for each in ended if not each.warning.is_outage]
+        return lines + self._resolve(ended, status)
+
+    def _announce(
+        self,
+        warning: StatusWarning,
+        status: NodeStatus,
+        before: _Shown | None,
+        ended: list[_Shown],
+    ) -> list[str]:
+        """Record a listed warning, and return the lines that the reader lacks."""
+        told = _already_told(warning, before, ended)
+        if told is None and before is None and _is_provisional(warning, status):
+            return []
+        changed_at = status.uptime_s
+        if before is not None and before.warning.members == warning.members:
+            changed_at = before.changed_at
+        # Members return one by one, so only those that stay away are worth a line.
+        has_settled = status.uptime_s - changed_at >= RESTART_SECONDS
+
+        lines = []
+        if told is None:
+            lines = [warning.line]
+            told = warning
+        elif has_settled and _have_some_returned(told, warning, status):
+            lines = [f"Partly resolved: {told.summary}.", warning.line]
+            told = warning
+        self._shown[warning.id] = _Shown(
+            warning=warning, told=told, changed_at=changed_at
+        )
+        return lines
+
+    def _resolve(self, ended: list[_Shown], status: NodeStatus) -> list[str]:
+        """Return the lines for the warnings that have ended and are not continued."""
+        continued = [each.told for each in self._shown.values()]
+        return [
+            f"Resolved: {told.summary}."
+            for warning, told, _ in ended
+            if told not in continued
             # A node that has slept, or reconnected, no longer claims to know why.
-            if not (each.members and {*each.members} <= {*status.unreachable})
+            if not (warning.members and {*warning.members} <= {*status.unreachable})
         ]
-        return new + resolved
+
+
+def _already_told(
+    warning: StatusWarning, before: _Shown | None, ended: list[_Shown]
+) -> StatusWarning | None:
+    """Return the warning whose line also stands for this one, if there is any."""
+    if before is not None:
+        # "On and off" lists fewer members than the drops before and after it.
+        known = before.told if _is_series(before.warning) else before.warning
+        if not _has_spread(known, warning):
+            return before.told
+    return next((each.told for each in ended if _covers(each.told, warning)), None)
+
+
+def _have_some_returned(
+    told: StatusWarning, warning: StatusWarning, status: NodeStatus
+) -> bool:
+    """Return whether the reader's line names members that are no longer missing."""
+    if not warning.members or _is_series(warning):
+        return False
+    return not {*told.members} <= {*warning.members, *status.unreachable}
 
 
 def _is_everyday(warning: StatusWarning) -> bool:

@@ -259,6 +259,7 @@ class WatchStatusRequest(
     Stream the node's status, now and whenever it changes.
 
     Changes to the uptime, counters and other growing totals do not trigger an update.
+    During an outage, an unchanged status is repeated from time to time.
     """
 
     access = Access.SIGNED_IN

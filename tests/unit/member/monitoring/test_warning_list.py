@@ -6,6 +6,7 @@ from twisted.internet.task import Clock
 
 from gossipchat.base import warnings
 from gossipchat.base.status import NodeStatus, WarningNotices
+from gossipchat.base.types import NodeName
 from gossipchat.base.warnings import (
     KINDS,
     Audience,
@@ -162,6 +163,60 @@ def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
     harness.problems.clear()
 
     assert notices.update(harness.status(started_ms=2)) == []
+
+
+def lines_for(
+    *steps: tuple[float, warnings.WarningKind | None, str],
+) -> list[list[str]]:
+    """Return the lines at some uptimes, at which a warning names some members."""
+    notices = WarningNotices()
+    lines = []
+    for uptime, kind, missing in steps:
+        harness = Harness()
+        members = tuple(map(NodeName, missing.split()))
+        if kind is not None:
+            problem = kind.problem("", summary=missing, members=members, delay=0)
+            harness.problems.append(problem)
+        status = harness.status(started_ms=0)
+        lines.append(
+            notices.update(replace(status, uptime_s=uptime, unreachable=members))
+        )
+    return lines
+
+
+@pytest.mark.parametrize(
+    "kind", [warnings.MEMBERS_DEAD, warnings.SERVER_UNREACHABLE, warnings.PARTITION]
+)
+def test_end_of_a_partition_is_announced_although_some_members_stay_away(
+    kind: warnings.WarningKind,
+) -> None:
+    lines = lines_for(
+        (0, warnings.PARTITION, "a b c"),
+        (60, kind, "b c"),
+        (70, kind, "b c"),
+        (80, kind, "b c"),
+        (90, None, ""),
+    )
+
+    assert lines == [
+        ["Warning: a b c."],
+        [],
+        ["Partly resolved: a b c.", "Warning: b c."],
+        [],
+        ["Resolved: b c."],
+    ]
+
+
+def test_members_that_return_one_by_one_get_one_line() -> None:
+    lines = lines_for(
+        (0, warnings.PARTITION, "a b c"),
+        (60, warnings.PARTITION, "b c"),
+        (66, warnings.MEMBERS_DEAD, "c"),
+        (72, warnings.MEMBERS_DEAD, "c"),
+        (73, None, ""),
+    )
+
+    assert lines == [["Warning: a b c."], [], [], [], ["Resolved: a b c."]]
 
 
 @pytest.mark.parametrize(
