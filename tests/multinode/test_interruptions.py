@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
-from gossipchat.base.status import WarningNotices
+from gossipchat.base.status import NodeStatus, WarningNotices
 from gossipchat.base.types import Address, relayed_address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
@@ -23,6 +23,7 @@ from gossipchat.base.warnings import (
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.member.monitoring.flapping import FLAP_COUNT
+from gossipchat.member.monitoring.status import StatusWatch
 from gossipchat.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
@@ -763,6 +764,46 @@ def test_brief_drops_get_a_line_although_a_laptop_stays_closed_and_so_does_a_lon
     watch(15)
 
     assert lines == [f"Warning: {PARTITIONED}, on and off", f"Warning: {PARTITIONED}"]
+
+
+def test_watcher_of_the_status_learns_that_only_the_server_is_still_missing(
+    team: InlineTeam,
+) -> None:
+    """Nothing changes after Anna's return, so the node has to repeat its status."""
+    anna, bert, hub, monitor = team.nodes.values()
+    bert.member.answering.add(hub.name)
+    notices = WarningNotices()
+    lines: list[str] = []
+
+    def get_status() -> Deferred[NodeStatus]:
+        status = result_of(bert.member.status())
+        return succeed(replace(status, uptime_s=bert.clock.seconds()))
+
+    watch = StatusWatch(bert.clock, get_status)
+    watch.add(lambda status: lines.extend(notices.update(status)), lambda seen: seen)
+
+    lose(bert, anna, monitor, at=1)
+    bert.clock.pump(30 * [1])
+    return_at(bert, anna, at=1 + bert.clock.seconds())
+    bert.clock.pump(30 * [1])
+
+    assert [each.partition(".")[0] for each in lines] == [
+        f"Warning: {PARTITIONED}",
+        f"Partly resolved: {PARTITIONED}",
+        f"Warning: {LOST[0]}",
+    ]
+
+
+def test_warning_says_in_one_sentence_who_gets_messages_later(team: InlineTeam) -> None:
+    _, bert, hub, monitor = team.nodes.values()
+    team.host("phone", on="hub", to="anna")
+    lose(bert, hub, monitor, at=100)
+    shown_later(bert)
+
+    (warning,) = result_of(bert.member.status()).warnings
+    assert warning.text.endswith(
+        "People on other networks and phones that use hub get your messages later."
+    )
 
 
 def test_partition_names_a_member_that_had_no_time_to_return_between_two_drops(

@@ -466,14 +466,18 @@ class Interruptions:
             return []
         names = self._servers.names()
         hosts = lost & {*map(roster.hosts.get, roster.devices)}
-        effects = []
+        is_alone = not any(self._is_online(key) for key in lost)
+        affected = []
+        if not is_alone and not any(map(_can_relay, self._listed(names))):
+            affected.append("people on other networks")
         if hosts:
             listed = list_names(name for key, name in names.items() if key in hosts)
-            effects.append(f"Phones that use {listed} get your messages later.")
-        if not any(self._is_online(key) for key in lost):
+            affected.append(f"phones that use {listed}")
+        effects = []
+        if who := " and ".join(affected):
+            effects.append(f"{who[0].upper()}{who[1:]} get your messages later.")
+        if is_alone:
             effects.append("No other device is reachable.")
-        elif not any(map(_can_relay, self._listed(names))):
-            effects.append("People on other networks get your messages later.")
         return effects
 
     def _name_of(self, computer: AuthorKey) -> str:
