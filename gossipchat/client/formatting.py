@@ -282,8 +282,9 @@ def format_annotations(message: schema.Message) -> str:
     }
     labels = [label for label, value in applies.items() if value]
     if message.is_delayed:
-        written = f"written {format_time(message.written)}, " if message.written else ""
-        labels.append(f"delayed, {written}arrived {format_time(message.arrived)}")
+        start, arrived = _format_delay(message.written or message.time, message.arrived)
+        written = f"written {start}, " if message.written else ""
+        labels.append(f"delayed, {written}arrived {arrived}")
     labels += [_format_change(change, message) for change in message.changes]
     if message.claimed_time is not None:
         labels.append(f"sender's clock said {format_time(message.claimed_time)}")
@@ -298,7 +299,8 @@ def _format_change(change: schema.ChangeInfo, message: schema.Message) -> str:
     label = escape_controls(change.text)
     time = format_time(change.time)
     if change.is_delayed:
-        return f"{label} {time} but arrived {format_time(change.arrived)}"
+        made, arrived = _format_delay(change.time, change.arrived)
+        return f"{label} {made} but arrived {arrived}"
     if change.kind is not MessageKind.EDIT:
         return ""
     # An edit has no place among the messages, so its arrival shows what it preceded.
@@ -308,6 +310,15 @@ def _format_change(change: schema.ChangeInfo, message: schema.Message) -> str:
     if was_seen_before and is_misdated:
         return f"{label} {time}, arrived {arrived}"
     return label if time == format_time(message.time) else f"{label} {time}"
+
+
+def _format_delay(start: str, end: str) -> tuple[str, str]:
+    """Format the two ends of a delay, with seconds if they would look the same."""
+    with_seconds = format_time(start) == format_time(end)
+    return (
+        format_time(start, with_seconds=with_seconds),
+        format_time(end, with_seconds=with_seconds),
+    )
 
 
 def _are_far_apart(first: str, second: str) -> bool:

@@ -219,6 +219,25 @@ def test_address_column_shows_how_a_member_is_reached(
     assert format_location(member) == expected
 
 
+@pytest.mark.parametrize(("delay", "has_seconds"), [(20, True), (200, False)])
+def test_delay_within_one_minute_is_shown_with_seconds(
+    delay: int, has_seconds: bool
+) -> None:
+    start_ms = int(TODAY.timestamp()) // 60 * 60_000
+    written = iso_time(start_ms)
+    arrived = iso_time(start_ms + 1000 * delay)
+    message = replace(
+        api_message("bert", "stop", None),
+        is_delayed=True,
+        written=written,
+        arrived=arrived,
+    )
+
+    start = format_time(written, with_seconds=has_seconds)
+    end = format_time(arrived, with_seconds=has_seconds)
+    assert f"(delayed, written {start}, arrived {end})" in str(format_message(message))
+
+
 @pytest.mark.parametrize(
     ("claimed", "arrived", "has_arrival"),
     [(60, 180, True), (300, 180, True), (179, 181, False), (-60, 0, False)],
