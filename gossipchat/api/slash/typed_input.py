@@ -210,10 +210,10 @@ def _confirm_conversation(caller: Caller, room: str) -> None:
     doubted = caller.doubted_conversation
     caller.doubted_conversation = None
     if doubted is not None and doubted == caller.view.names.resolve(room):
+        name = caller.view.names.name_of(doubted)
         raise RefusedError(
-            "an earlier command failed, so you are still in"
-            f" {caller.view.names.name_of(doubted)}; send the message again to post it"
-            " here"
+            f"you are still in {name} after that command; if this message is meant for"
+            f" {name}, send it again"
         )
 
 

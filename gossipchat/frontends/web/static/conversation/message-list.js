@@ -9,6 +9,7 @@ import {
   readingKeys,
   timelineKey,
 } from "../state/navigation.js";
+import { everyone } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { formatCount, formatDay, safeName } from "../ui/format.js";
 import { showBackgroundError } from "../ui/toast.js";
@@ -259,7 +260,7 @@ function PendingMessages({ conversationId, thread, timeline }) {
 /** @param {{conversation: ConversationInfo}} props */
 function EmptyConversation({ conversation }) {
   const audience = {
-    public: "Everyone in your team can read this room.",
+    public: `${everyone.value} can read this room.`,
     private: "Only the people you invite can read this room.",
     direct: "Direct messages are encrypted between your devices and theirs.",
   };

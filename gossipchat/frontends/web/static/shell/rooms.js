@@ -5,6 +5,7 @@ import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { plainText } from "../conversation/spans.js";
 import { conversations, unlisted } from "../state/conversations.js";
 import { currentConversation, openConversation } from "../state/navigation.js";
+import { everyone } from "../state/team.js";
 import { openRoomSettings } from "../team/room-settings.js";
 import { Button } from "../ui/button.js";
 import { Radio, useAction, useLoaded } from "../ui/controls.js";
@@ -137,10 +138,10 @@ function CreateRoom({ initialName, onClose }) {
       <${TextField} label="Topic (optional)" value=${topic} onValue=${setTopic} />
       <fieldset class="choices">
         <legend>Who can read it?</legend>
-        ${visibility(false, "Public", "Everyone in your team can find and read it.")}
+        ${visibility(false, "Public", `${everyone.value} can find and read it.`)}
         ${visibility(true, "Private", "Encrypted. Only the people you invite can read it.")}
       </fieldset>
-      ${isPrivate && html`<p class="small dim">Everyone in the team can see who is in this room, but not its messages.</p>`}
+      ${isPrivate && html`<p class="small dim">${everyone.value} can see who is in this room, but not its messages.</p>`}
       <${DialogActions} onCancel=${onClose} type="submit" disabled=${!bareName || isBusy}>Create<//>
     </form>
   <//>`;

@@ -15,6 +15,9 @@ export const team = signal(/** @type {TeamInfo | null} */ (null));
 
 export const isTeam = computed(() => team.value?.mode === "team");
 
+/** Who can read a public room, as the subject of a sentence. */
+export const everyone = computed(() => `Everyone in ${isTeam.value ? "your team" : "the cluster"}`);
+
 export const teamName = computed(() => safeName(team.value?.name || "gossipchat"));
 
 /** Whether the user runs this node, as opposed to being hosted on it. */
