@@ -40,6 +40,32 @@ RECORD_NOTIFICATIONS = """
     };
 """
 
+SELECT_WORDS = """
+    const text = document.querySelector(".message-text");
+    const find = (word) => {
+        const nodes = document.createTreeWalker(text, NodeFilter.SHOW_TEXT);
+        while (nodes.nextNode() && !nodes.currentNode.data.includes(word));
+        return [nodes.currentNode, nodes.currentNode.data.indexOf(word)];
+    };
+    const [end, offset] = find(arguments[1]);
+    text.closest(".message").focus();
+    getSelection().setBaseAndExtent(
+        ...find(arguments[0]), end, offset + arguments[1].length
+    );
+"""
+
+MEASURE_CODE_BLOCK = """
+    const block = document.querySelector(".code-block");
+    const pre = block.querySelector("pre");
+    const { top, right } = pre.getBoundingClientRect();
+    const textTop = top + parseFloat(getComputedStyle(pre).paddingTop);
+    const covering = [...block.closest(".message").querySelectorAll("button")]
+        .map((button) => button.getBoundingClientRect())
+        .filter((box) => box.left < right && box.bottom > textTop);
+    const unusedWidth = block.closest(".message-body").offsetWidth - block.offsetWidth;
+    return [unusedWidth, covering.length];
+"""
+
 _room_numbers = count()
 
 
@@ -84,6 +110,11 @@ def scene(nodes: list[NodeProcess], browser: Browser) -> Iterator[Scene]:
     assert not browser.console_errors()
 
 
+def clipboard(ui: Browser) -> str:
+    script = "navigator.clipboard.readText().then(arguments[0])"
+    return str(ui.driver.execute_async_script(script))
+
+
 def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     scene: Scene,
 ) -> None:
@@ -105,7 +136,7 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     blocks = ui.texts(".message-text :is(blockquote, li)")
     assert [text.split() for text in blocks] == [
         ["quoted"],
-        ["2.", "`one`"],
+        ["2.", "one"],
         ["5.", "two"],
     ]
     assert ui.texts(".code-block pre")[0] == TRACEBACK
@@ -123,26 +154,75 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
 
     grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
     activate(ui, "Copy code")
-    read_clipboard = "navigator.clipboard.readText().then(arguments[0])"
-    ui.wait_for(
-        lambda: ui.driver.execute_async_script(read_clipboard) == TRACEBACK, "the copy"
-    )
+    ui.wait_for(lambda: clipboard(ui) == TRACEBACK, "the copy")
     ui.driver.execute_script("""
         const text = document.querySelector(".message-text");
         text.closest(".message").focus();
         getSelection().selectAllChildren(text);
     """)
     keys(ui, "c", holding=Keys.CONTROL)
-    ui.wait_for(
-        lambda: ui.driver.execute_async_script(read_clipboard) == "what **broke**?",
-        "the message's source",
-    )
+    ui.wait_for(lambda: clipboard(ui) == "what **broke**?", "the message's source")
 
     ui.composer.send_keys("@bne a:tada: :tad")
     ui.wait_for_text(":tada:", ".suggestions")
     keys(ui, Keys.TAB, Keys.ENTER)
     ui.wait_for_text("@bne a:tada: 🎉", ".message-text")
     ui.wait_for_text("@bne was not notified", ".composer-notice")
+
+
+def test_inline_code_shows_no_backticks_but_is_copied_with_them(scene: Scene) -> None:
+    ui, _, ben, room = scene
+    typed = "**First** rm *old*\necho `date`\n`ls` comes last"
+    ben.say(typed, room)
+    wait_for_messages(ui, "First rm *old*\necho date\nls comes last")
+    grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
+
+    for first, last, copied in (
+        ("First", "last", typed),
+        ("date", "date", "date"),
+        ("echo", "date", "echo `date`"),
+        ("ls", "comes", "`ls` comes"),
+        ("rm", "dat", "rm *old*\necho dat"),
+    ):
+        ui.driver.execute_script(SELECT_WORDS, first, last)
+        keys(ui, "c", holding=Keys.CONTROL)
+        ui.wait_for(lambda: clipboard(ui) == copied, copied)  # noqa: B023
+    assert "`" not in ui.messages[0]
+
+
+def test_code_block_has_the_full_width_and_nothing_covers_its_code(
+    scene: Scene,
+) -> None:
+    ui, _, ben, room = scene
+    ben.say("Try this:", room)
+    ben.say(f"```\n{'x' * 300}\n```", room)
+    ui.click(".code-block pre")  # This also shows the message's toolbar.
+
+    for emulate in (ui.emulate_desktop, ui.emulate_phone):
+        emulate()
+        assert ui.driver.execute_script(MEASURE_CODE_BLOCK) == [0, 0]
+
+
+def test_composer_replaces_typed_emoji_names_and_adds_lines_to_code(
+    scene: Scene,
+) -> None:
+    ui, anna, _, room = scene
+    ui.composer.send_keys(":tada: `:x:` :x::+1: :heart:", Keys.BACKSPACE, Keys.ENTER)
+    keys(ui, "```", Keys.ENTER, ":tada:", Keys.ENTER, "```", Keys.ENTER)
+    grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
+    for pasted in ("grep :tada:", "grep :smi"):
+        write = "navigator.clipboard.writeText(arguments[0]).then(arguments[1])"
+        ui.driver.execute_async_script(write, pasted)
+        keys(ui, "v", holding=Keys.CONTROL)
+        keys(ui, Keys.ENTER)
+
+    ui.wait_for(lambda: len(anna.texts(room)) == 4, "all messages")
+    assert anna.texts(room) == [
+        "🎉 `:x:` ❌👍 :heart:",
+        "```\n:tada:\n```",
+        "grep :tada:",
+        "grep :smi",
+    ]
 
 
 def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) -> None:

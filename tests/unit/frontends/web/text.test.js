@@ -7,6 +7,7 @@ import { formatClock, formatDay, formatNames, safeName, safeText } from "./ui/fo
 // The API client looks for a sign-in link when it is imported.
 globalThis.location = new URL("http://localhost/");
 const { plainText, renderSpans, truncateSpans } = await import("./conversation/spans.js");
+const { isInCode, isInCodeBlock } = await import("./conversation/typed-code.js");
 const { RequestError } = await import("./api/connection.js");
 
 const text = (content) => ({ type: "text", text: content });
@@ -40,6 +41,40 @@ test("a link shows its address unless its text is the address", () => {
   );
   assert.match(render(disguised, disguised), /<bdi>/);
   assert.equal(render("javascript:alert(1)", "click"), "click");
+});
+
+test("only the backticks that delimit inline code are hidden", () => {
+  const code = (content) => ({ type: "code", text: content });
+  const render = (...spans) => markup(renderSpans(spans));
+
+  assert.equal(
+    render(text("`"), code("a"), text("` ``"), code("b`c"), text("`` `d")),
+    "<code>a</code> <code>b`c</code> `d",
+  );
+  assert.equal(render(text("a` "), code("b"), text(" `c")), "a` <code>b</code> `c");
+  assert.equal(render(text("cut `"), code("sho")), "cut <code>sho</code>");
+});
+
+test("the asterisks around italics are kept in elements of their own", () => {
+  const render = (content) => markup(renderSpans([{ type: "italic", children: [text(content)] }]));
+
+  assert.equal(render("*a*"), "<em><span>*</span>a<span>*</span></em>");
+  assert.equal(render("a*"), "<em>a*</em>");
+  assert.equal(render("*"), "<em>*</em>");
+});
+
+test("a fence is open where the node would start a code block", () => {
+  const open = ["```", "a\n```sh\nls", "````\n```\n", "```\na\n```\n```"];
+  const closed = ["```\na\n```", "```a\nb``` ", "```a```", "type ```", "``"];
+
+  assert.deepEqual([...open, ...closed].filter(isInCodeBlock), open);
+});
+
+test("inline code is open until its backticks are repeated, or its line ends", () => {
+  const open = ["`a", "``a`b", "`a` `"];
+  const closed = ["`a` ", "``a`b`` ", "`a\n"];
+
+  assert.deepEqual([...open, ...closed].filter(isInCode), open);
 });
 
 test("a span of an unknown type shows its content", () => {

@@ -9,6 +9,7 @@ import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { commands } from "./commands.js";
+import { isInCode } from "./typed-code.js";
 
 /** @import { PersonInfo } from "../api/schema.js" */
 
@@ -26,7 +27,9 @@ import { commands } from "./commands.js";
 const MAX_SUGGESTIONS = 8;
 
 /** Shorter words, and those that start with a digit, are usually smileys or ports. */
-const EMOJI_NAME = /(?<![!-~]):(?:[a-z][\w+-]+|[+-]1|100):?$/;
+const EMOJI_NAME = /(?<![!-~]):(?:[a-z][\w+-]+|[+-]1|100)$/;
+
+const COMPLETE_EMOJI_NAME = /(?<![!-~]):([\w+-]+):$/;
 
 /**
  * Return the suggestions for the text before the caret, or null if there are none.
@@ -37,15 +40,26 @@ const EMOJI_NAME = /(?<![!-~]):(?:[a-z][\w+-]+|[+-]1|100):?$/;
  */
 export function complete(textBeforeCaret, conversationId) {
   // Chinese and Japanese have no spaces, so a word can start after any non-ASCII letter.
-  const isInCode = textBeforeCaret.split("`").length % 2 === 0;
   const [word] =
     textBeforeCaret.match(/^\/\w*$|(?:(?<![\w@])@|(?<![\w/@#&])#)[^\s@#]{0,64}$/u) ??
-    (isInCode ? null : textBeforeCaret.match(EMOJI_NAME)) ??
+    (isInCode(textBeforeCaret) ? null : textBeforeCaret.match(EMOJI_NAME)) ??
     [];
   if (!word) return null;
   const query = word.slice(1).toLowerCase();
   const completion = { word, ...suggest(word[0], query, conversationId) };
   return completion.suggestions.length > 0 ? completion : null;
+}
+
+/**
+ * Return the emoji whose complete name, such as `:tada:`, ends at the caret, or else null.
+ *
+ * @param {string} textBeforeCaret
+ */
+export function emojiBeforeCaret(textBeforeCaret) {
+  const match = textBeforeCaret.match(COMPLETE_EMOJI_NAME);
+  if (!match || isInCode(textBeforeCaret)) return null;
+  const found = namedEmoji().find(({ name }) => name === match[1]);
+  return found ? { word: match[0], emoji: found.emoji } : null;
 }
 
 /**
@@ -131,20 +145,21 @@ function suggestRooms(query) {
     }));
 }
 
+/** The list is empty until it has been loaded. */
+function namedEmoji() {
+  if (!parts.value) withParts();
+  return (parts.value?.emoji ?? []).flatMap(([emoji, , , , names]) =>
+    names.split(" ").map((name) => ({ emoji, name })),
+  );
+}
+
 /**
- * Accepting a suggestion inserts the character. Nothing else ever replaces a typed name.
- *
- * @param {string} query A name or its start. A final colon means that it is complete.
+ * @param {string} query The start of a name, or of a word in it.
  * @returns {Suggestion[]}
  */
 function suggestEmoji(query) {
-  if (!parts.value) withParts();
-  /** @param {string} name */
-  const isMatch = (name) =>
-    query.endsWith(":") ? `${name}:` === query : `_${name}`.includes(`_${query}`);
-  return (parts.value?.emoji ?? [])
-    .flatMap(([emoji, , , , names]) => names.split(" ").map((name) => ({ emoji, name })))
-    .filter(({ name }) => isMatch(name))
+  return namedEmoji()
+    .filter(({ name }) => `_${name}`.includes(`_${query}`))
     .sort(
       (a, b) =>
         +b.name.startsWith(query) - +a.name.startsWith(query) || a.name.length - b.name.length,

@@ -9,7 +9,7 @@ import { Icon } from "../ui/icons.js";
 import { useListbox } from "../ui/listbox.js";
 import { isComposing } from "../ui/text-field.js";
 import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
-import { complete } from "./completion.js";
+import { complete, emojiBeforeCaret } from "./completion.js";
 import { draftOf } from "./draft.js";
 import { EmojiButton } from "./emoji-picker.js";
 import { AttachButton, AttachedFiles } from "./files/sending.js";
@@ -17,6 +17,7 @@ import { sendFiles } from "./files/uploads.js";
 import { focusComposer, offerComposer } from "./focus.js";
 import { jumpToLatest, timelineOf } from "./messages.js";
 import { sendDraft } from "./outbox.js";
+import { isInCodeBlock } from "./typed-code.js";
 import { reportTyping } from "./typing.js";
 
 /** @import { ConversationInfo, Message } from "../api/schema.js" */
@@ -49,6 +50,9 @@ export function Composer({ conversation, thread }) {
   const boxRef = useRef(/** @type {HTMLTextAreaElement | null} */ (null));
   const box = () => /** @type {HTMLTextAreaElement} */ (boxRef.current);
   const [completion, setCompletion] = useState(/** @type {Completion | null} */ (null));
+  const textBeforeCaret = () => box().value.slice(0, box().selectionStart);
+  /** The emoji that the last key press put in place of its name, and the text up to there. */
+  const replaced = useRef(/** @type {{word: string, emoji: string, text: string} | null} */ (null));
   const listbox = useListbox({
     count: completion?.suggestions.length ?? 0,
     resetKey: completion?.word ?? "",
@@ -66,11 +70,39 @@ export function Composer({ conversation, thread }) {
     if (!CSS.supports("field-sizing", "content")) fitHeight(box());
   }, [text]);
 
-  function handleInput() {
-    const { value, selectionStart } = box();
+  /** @param {InputEvent} event */
+  function handleInput(event) {
+    handleChange();
+    // Enter would accept a suggestion, and so change the end of the pasted text.
+    if (event.inputType?.startsWith("insertFrom")) setCompletion(null);
+    // A phone's keyboard pastes with `insertText` too, but not a single colon.
+    const isTypedColon = event.inputType === "insertText" && event.data === ":";
+    const found = isTypedColon && emojiBeforeCaret(textBeforeCaret());
+    if (!found) return;
+    insert(found.emoji, found.word.length);
+    replaced.current = { ...found, text: textBeforeCaret() };
+  }
+
+  /**
+   * Let Backspace restore an emoji's name. A phone's keyboard does not report it as a key.
+   *
+   * @param {InputEvent} event
+   */
+  function handleBeforeInput(event) {
+    const last = replaced.current;
+    const isBackspace =
+      event.inputType === "deleteContentBackward" && box().selectionStart === box().selectionEnd;
+    if (!isBackspace || !event.cancelable || last?.text !== textBeforeCaret()) return;
+    event.preventDefault();
+    insert(last.word, last.emoji.length);
+  }
+
+  function handleChange() {
+    const { value } = box();
+    replaced.current = null;
     draft.setText(value);
     if (draft.notice.value?.isError) draft.notice.value = null;
-    setCompletion(complete(value.slice(0, selectionStart), conversation.id));
+    setCompletion(complete(textBeforeCaret(), conversation.id));
     // A command may be addressed to someone else, which is nobody's business here.
     if (value.trim() && !value.trimStart().startsWith("/") && !isEditing && !thread)
       reportTyping(conversation.id);
@@ -89,13 +121,13 @@ export function Composer({ conversation, thread }) {
       box().selectionEnd,
       "end",
     );
-    handleInput();
+    handleChange();
   }
 
   /** @param {number} index */
   function acceptSuggestion(index) {
     if (!completion) return;
-    const isCaretAfterWord = box().value.slice(0, box().selectionStart).endsWith(completion.word);
+    const isCaretAfterWord = textBeforeCaret().endsWith(completion.word);
     if (isCaretAfterWord) insert(`${completion.suggestions[index].text} `, completion.word.length);
     setCompletion(null);
   }
@@ -152,8 +184,8 @@ export function Composer({ conversation, thread }) {
     if (event.defaultPrevented) return;
 
     // A touch keyboard has no Shift+Enter, so Enter starts a new line there.
-    const isSendKey = event.key === "Enter" && (!isTouchScreen() || event.ctrlKey || event.metaKey);
-    if (isSendKey) {
+    const startsLine = isTouchScreen() || isInCodeBlock(textBeforeCaret());
+    if (event.key === "Enter" && (!startsLine || event.ctrlKey || event.metaKey)) {
       event.preventDefault();
       send();
     } else if (event.key === "ArrowUp" && draft.isEmpty) {
@@ -183,6 +215,7 @@ export function Composer({ conversation, thread }) {
         aria-label=${label}
         placeholder=${hasFiles ? "Add a caption" : label}
         value=${text}
+        onBeforeInput=${handleBeforeInput}
         onInput=${handleInput}
         onKeyDown=${handleKeyDown}
         onClick=${() => setCompletion(null)}

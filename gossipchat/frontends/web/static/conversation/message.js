@@ -15,6 +15,7 @@ import { Menu, MenuItem } from "../ui/menu.js";
 import { copyText, showError, showToast } from "../ui/toast.js";
 import { html, useComputed, useMemo, useState } from "../vendor/preact.js";
 import { canEdit } from "./composer.js";
+import { copySource } from "./copying.js";
 import { draftOf } from "./draft.js";
 import { EmojiButton } from "./emoji-picker.js";
 import { Attachment } from "./files/attachment.js";
@@ -213,10 +214,8 @@ function Notes({ message }) {
   const changes = message.changes ?? [];
   const edit = changes.find(({ kind }) => kind === "edit");
   const delayedChanges = changes.filter(({ is_delayed }) => is_delayed);
-  const written = message.written ? `written ${formatTime(message.written)}, ` : "";
   const notes = [
-    message.is_delayed &&
-      html`<${Icon} name="clock" />Delayed, ${written}arrived ${formatArrival(message.written ?? message.time, message.arrived)}`,
+    message.is_delayed && html`<${Icon} name="clock" />Delayed, ${describeDelay(message)}`,
     edit && !edit.is_delayed && describeEdit(edit, message),
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
@@ -227,16 +226,24 @@ function Notes({ message }) {
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
 }
 
+/** @param {Message} message */
+function describeDelay({ written, time, arrived }) {
+  const [start, end] = formatDelay(written ?? time, arrived);
+  return written ? `written ${start}, arrived ${end}` : `arrived ${end}`;
+}
+
 /**
- * Give a time of arrival, with seconds if it would look like the time of writing.
- * The length of a delay is not given, because it would rest on the sender's clock.
+ * Format the two ends of a delay, with seconds if they would look the same.
+ * Its length is not given, because that would rest on the sender's clock.
  *
- * @type {(written: string, arrived: string) => string}
+ * @type {(start: string, end: string) => string[]}
  */
-function formatArrival(written, arrived) {
-  const time = formatTime(arrived);
-  const seconds = String(new Date(arrived).getSeconds()).padStart(2, "0");
-  return time === formatTime(written) ? `${time}:${seconds}` : time;
+function formatDelay(start, end) {
+  const isSameMinute = formatTime(start) === formatTime(end);
+  return [start, end].map((time) => {
+    const seconds = String(new Date(time).getSeconds()).padStart(2, "0");
+    return isSameMinute ? `${formatTime(time)}:${seconds}` : formatTime(time);
+  });
 }
 
 /** @type {(edit: ChangeInfo, message: Message) => string} */
@@ -259,8 +266,9 @@ function describeEdit(edit, message) {
  */
 function DelayedChange({ change: { text, time, arrived } }) {
   const label = text.replace(/^[a-z]/, (letter) => letter.toUpperCase());
+  const [start, end] = formatDelay(time, arrived);
   return html`<span class="delayed-change">
-    <${Icon} name="clock" /> <bdi>${safeText(label)}</bdi> ${formatTime(time)}, arrived ${formatArrival(time, arrived)}
+    <${Icon} name="clock" /> <bdi>${safeText(label)}</bdi> ${start}, arrived ${end}
   </span>`;
 }
 
@@ -352,27 +360,6 @@ function Toolbar({ message, thread, sender }) {
       ${!message.is_own && mayModerate(message) && hideItem}
     <//>
   </div>`;
-}
-
-/**
- * Copy a message as it was typed, if all of its text is selected or it merely has the focus.
- *
- * @param {ClipboardEvent & {currentTarget: Element}} event
- * @param {Message} message
- */
-function copySource(event, message) {
-  const selection = getSelection();
-  if (!message.text || event.target instanceof HTMLInputElement) return;
-  if (selection && !selection.isCollapsed) {
-    const selected = selection.getRangeAt(0).toString().trim();
-    /** @param {string} selector */
-    const isExactly = (selector) =>
-      event.currentTarget.querySelector(selector)?.textContent?.trim() === selected;
-    // Someone who selects only code wants to run it, and a shell would act on the backticks.
-    if (!isExactly(".message-text") || isExactly("code, .code-block")) return;
-  }
-  event.clipboardData?.setData("text/plain", safeText(message.text));
-  event.preventDefault();
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 
 import { greeting } from "../api/client.js";
-import { Button } from "../ui/button.js";
+import { IconButton } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { copyText } from "../ui/toast.js";
@@ -17,10 +17,8 @@ import { html, useState } from "../vendor/preact.js";
 /** @type {Record<string, string>} */
 const ELEMENTS = {
   bold: "strong",
-  italic: "em",
   underline: "u",
   strikethrough: "s",
-  code: "code",
   match: "mark",
   quote: "blockquote",
   list: "ul",
@@ -71,7 +69,7 @@ export function renderSpans(spans, options = {}) {
   const rendered = [];
   /** @type {unknown[]} Adjacent fields share a grid. */
   let fields = [];
-  for (const [index, span] of spans.entries()) {
+  for (const [index, span] of withoutBackticks(spans).entries()) {
     const isField = span.type === "field";
     (isField ? fields : rendered).push(renderSpan(span, options));
     if (!isField || spans[index + 1]?.type === "field") continue;
@@ -175,10 +173,56 @@ export function truncateSpans(spans, limits) {
 }
 
 /**
- * @param {Span & {fullText?: string}} span
+ * Move the backticks around each inline code from the neighboring text into the code's span.
+ * The node leaves them in the text, because a shell could need them. See `copying.js`.
+ *
+ * @param {Span[]} spans
+ * @returns {Array<Span & {backticks?: string}>}
+ */
+function withoutBackticks(spans) {
+  const result = spans.map((span) => ({ ...span }));
+  for (const [index, span] of result.entries()) {
+    const before = result[index - 1];
+    const after = result[index + 1];
+    if (span.type !== "code" || before?.type !== "text") continue;
+    const backticks = before.text.match(/``?$/)?.[0];
+    const isClosed = after?.type === "text" && after.text.startsWith(backticks ?? "");
+    // A preview can end inside the code.
+    if (!backticks || (after && !isClosed)) continue;
+    before.text = before.text.slice(0, -backticks.length);
+    if (isClosed) after.text = after.text.slice(backticks.length);
+    Object.assign(span, { backticks });
+  }
+  return result;
+}
+
+/**
+ * Render italics. Any asterisks around them stay, since they could belong to a glob.
+ *
+ * @param {Span[]} children
+ * @param {{isAlert?: boolean}} options
+ */
+function renderItalic(children, options) {
+  const inner = children.map((span) => ({ ...span }));
+  const first = inner[0];
+  const last = inner.at(-1);
+  const isOpened = first?.type === "text" && first.text.startsWith("*");
+  const isClosed = last?.type === "text" && last.text.endsWith("*");
+  if (!isOpened || !isClosed || plainText(inner).length < 3) {
+    return html`<em>${renderSpans(children, options)}</em>`;
+  }
+  first.text = first.text.slice(1);
+  last.text = last.text.slice(0, -1);
+  const asterisk = () => html`<span class="delimiter">*</span>`;
+  return html`<em>${asterisk()}${renderSpans(inner, options)}${asterisk()}</em>`;
+}
+
+/**
+ * @param {Span & {fullText?: string, backticks?: string}} span
  * @param {{isAlert?: boolean}} options
  */
 function renderSpan(span, options) {
+  if (span.type === "italic") return renderItalic(span.children, options);
   const content = "children" in span ? renderSpans(span.children, options) : safeText(span.text);
   switch (span.type) {
     case "link":
@@ -190,6 +234,8 @@ function renderSpan(span, options) {
     case "color":
       if (!(span.color in IRC_HUES)) return content;
       return html`<span class="irc-color" style=${{ "--hue": IRC_HUES[span.color] }}>${content}</span>`;
+    case "code":
+      return html`<code data-backticks=${span.backticks}>${content}</code>`;
     case "code_block":
       return html`<${CodeBlock} preview=${span.text} fullText=${span.fullText ?? span.text} />`;
     case "item":
@@ -220,10 +266,8 @@ function CodeBlock({ preview, fullText }) {
 
   return html`<div class="code-block" dir="ltr">
     <pre tabindex="0">${safeText(isTruncated ? preview : fullText)}</pre>
+    <${IconButton} icon=${isCopied ? "check" : "copy"} label=${isCopied ? "Copied" : "Copy code"} onClick=${copy} />
     ${isTruncated && html`<button type="button" class="link show-all-code" onClick=${() => setExpanded(true)}>Show all code</button>`}
-    <${Button} icon=${isCopied ? "check" : "copy"} aria-label=${isCopied ? "Copied" : "Copy code"} onClick=${copy}>
-      <span class="desktop-only">${isCopied ? "Copied" : "Copy"}</span>
-    <//>
   </div>`;
 }
 
