@@ -7,6 +7,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.chat.model import spans
+from gossipchat.chat.model.delimiters import Delimiter
 from gossipchat.chat.model.spans import Span
 
 
@@ -22,6 +23,7 @@ class Style(Enum):
     LINK = auto()
     MENTION = auto()
     MATCH = auto()
+    DELIMITER = auto()
     DECORATION = auto()
     """Text that the layout has added, such as a bullet or the URL of a link."""
 
@@ -52,6 +54,7 @@ _STYLE_OF: dict[type, Style] = {
     spans.Mention: Style.MENTION,
     spans.Here: Style.MENTION,
     spans.Match: Style.MATCH,
+    Delimiter: Style.DELIMITER,
 }
 
 

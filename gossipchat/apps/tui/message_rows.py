@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
+from gossipchat.chat.model.delimiters import split_delimiters
 from gossipchat.chat.model.spans import Spans, Text, plain_text
 from gossipchat.client.formatting import (
     INDENT,
@@ -79,6 +80,7 @@ _ATTRIBUTES = {
     Style.LINK: "underline",
     Style.MENTION: "bold",
     Style.MATCH: "standout",
+    Style.DELIMITER: "faint",
 }
 
 _COLORS = {
@@ -166,7 +168,7 @@ def pending_rows(nick: str, text: str, columns: int) -> list[Row]:
 def search_result_row(message: schema.Message) -> Row:
     """Render a message as one row that starts shortly before the first match."""
     heading, text = _heading_and_text(message) or ([], ())
-    lines = lay_out(text)
+    lines = lay_out(split_delimiters(text))
     line = next((line for line in lines if any(map(_is_match, line))), lines[0])
     first_match = next((i for i, each in enumerate(line) if _is_match(each)), 0)
     before = "".join(fragment.text for fragment in line[:first_match])
@@ -227,7 +229,7 @@ def _nick_style(message: schema.Message) -> str:
 
 
 def _lay_out_rows(heading: Row, text: Spans, suffix: str, columns: int) -> list[Row]:
-    lines = lay_out(text)
+    lines = lay_out(split_delimiters(text))
     if len(lines) > 1 and lines[0] and Style.DECORATION in lines[0][0].styles:
         lines.insert(0, [])  # Align the first line of a block with the others.
     first, *others = _shortened(lines)

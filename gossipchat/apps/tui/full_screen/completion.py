@@ -6,13 +6,18 @@ import re
 from collections.abc import Iterable
 
 from gossipchat.apps.tui.full_screen.session import FullScreenSession
-from gossipchat.base.emoji import matching_emoji
+from gossipchat.apps.tui.full_screen.typed_code import is_in_code, is_in_code_block
+from gossipchat.base.emoji import emoji_by_name, matching_emoji
 
 MAX_SUGGESTIONS = 20
 """Maximum number of completions that are suggested above the status bar."""
 
 CONVERSATION_ARGUMENT = re.compile(r"\[?(&?ROOM|NAME\|NUMBER)")
 """The usage of a command whose argument is completed as the name of a conversation."""
+
+COMPLETE_EMOJI_NAME = re.compile(r"(?<![!-~]):(?P<name>[\w+-]+):\Z", re.ASCII)
+
+CODE_BLOCK_HINT = "Enter adds a line. To send, first close the code with ```."
 
 
 def completions(
@@ -41,6 +46,15 @@ def completions(
     return results
 
 
+def emoji_before_cursor(before_cursor: str) -> tuple[str, str] | None:
+    """Return the word that ends a text and its emoji, for a word such as ``:tada:``."""
+    match = COMPLETE_EMOJI_NAME.search(before_cursor)
+    if match is None or is_in_code(before_cursor):
+        return None
+    emoji = emoji_by_name().get(match["name"])
+    return None if emoji is None else (match[0], emoji)
+
+
 def suggest(session: FullScreenSession, cursor: int) -> str:
     """
     Return a hint for the input at the cursor: completions or a command's usage.
@@ -48,6 +62,8 @@ def suggest(session: FullScreenSession, cursor: int) -> str:
     Mentions, room names, slash commands and emoji can be completed.
     """
     text = session.draft.text
+    if is_in_code_block(text[:cursor]):
+        return CODE_BLOCK_HINT
     start = text.rfind(" ", 0, cursor) + 1
     if emoji := matching_emoji(text[start:cursor])[:MAX_SUGGESTIONS]:
         return "Tab: " + "  ".join(f"{each} :{name}:" for name, each in emoji)

@@ -87,7 +87,7 @@ class Controls:
         search = self._search
         return (
             KeyBinding("Tab", "Complete a nick, :emoji:, room or command"),
-            KeyBinding("Alt-Enter", "Start a new line, as in a code block"),
+            KeyBinding("Alt-Enter", "Start a new line"),
             KeyBinding("Up, Down", "Recall earlier input in this conversation"),
             KeyBinding("Page Up, Page Down", "Scroll (or use the mouse wheel)"),
             KeyBinding("End", "Jump to latest"),

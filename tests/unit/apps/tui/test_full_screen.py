@@ -693,7 +693,7 @@ def test_alt_number_closes_an_open_panel() -> None:
         ("/join op", "/join #ops"),
         ("xyz", "xyz"),
         ("yes :tada", "yes 🎉"),
-        (":+1:", "👍"),
+        (":+1", "👍"),
         ("a:tada:c", "a:tada:c"),
     ],
 )
@@ -707,6 +707,53 @@ def test_tab_completes_nicks_rooms_commands_and_emoji(
     ui.press(*typed, "tab")
 
     assert ui.input_box == f"#lobby> {completed}"
+
+
+@pytest.mark.parametrize(
+    ("typed", "sent"),
+    [
+        ("done :tada: :x::+1:!", "done 🎉 ❌👍!"),
+        ("a:tada: ::1 :no_such_name:", "a:tada: ::1 :no_such_name:"),
+        ("`a :tada:` ``b :tada:`` :tada:", "`a :tada:` ``b :tada:`` 🎉"),
+        ("```\n:tada:\n```", "```\n:tada:\n```"),
+        ("````sh\n```\nls\n````", "````sh\n```\nls\n````"),
+        ("```ls```", "```ls```"),
+        ("fences are ```", "fences are ```"),
+    ],
+)
+def test_typed_emoji_names_are_replaced_and_enter_adds_lines_to_code(
+    typed: str, sent: str
+) -> None:
+    ui = ScreenDriver()
+
+    ui.press(*("enter" if key == "\n" else key for key in typed), "enter")
+
+    assert stored_texts(ui.node) == [sent]
+
+
+def test_backspace_restores_the_name_of_an_emoji_only_right_after_it() -> None:
+    ui = ScreenDriver()
+
+    ui.press(*":heart:", "backspace", *" :tada: ", "backspace", "backspace", "enter")
+
+    assert stored_texts(ui.node) == [":heart:"]
+
+
+def test_pasted_emoji_name_is_sent_as_it_is() -> None:
+    ui = ScreenDriver()
+
+    ui.paste("grep :tada:")
+    ui.press("enter")
+
+    assert stored_texts(ui.node) == ["grep :tada:"]
+
+
+def test_open_code_fence_says_why_enter_does_not_send() -> None:
+    ui = ScreenDriver()
+
+    ui.type("```")
+
+    assert ui.body[-1].startswith("Enter adds a line")
 
 
 @pytest.mark.parametrize(
