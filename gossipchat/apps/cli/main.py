@@ -55,7 +55,7 @@ def main() -> None:
 def run(args: Sequence[str]) -> int:
     """Run a command and return its exit status, printing any error to stderr."""
     with defer_interrupts():
-        from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
+        from gossipchat.base.errors import GossipChatError
 
     use_utf8_output()
     # Escape characters that the output encoding lacks, instead of raising an error.
@@ -70,9 +70,16 @@ def run(args: Sequence[str]) -> int:
         return _run_command(args)
     except GossipChatError as exc:
         _print_error(f"gossipchat: {exc}")
-        if isinstance(exc, UsageError) and not isinstance(exc, RefusedError):
-            return EXIT_USAGE
-        return EXIT_FAILURE
+        return exit_status_for(exc)
+
+
+def exit_status_for(error: Exception) -> int:
+    """Return the exit status of a command that has failed with an expected error."""
+    from gossipchat.base.errors import RefusedError, UsageError
+
+    if isinstance(error, UsageError) and not isinstance(error, RefusedError):
+        return EXIT_USAGE
+    return EXIT_FAILURE
 
 
 def _node_options(args: Sequence[str]) -> list[str] | None:
