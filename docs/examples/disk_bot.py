@@ -6,7 +6,7 @@ import socket
 import sys
 from pathlib import Path
 
-from gossipchat import NodeStoppedError, PositionError, UsageError
+from gossipchat import NodeStoppedError, PositionError, RefusedError, UsageError
 from gossipchat.api import schema
 from gossipchat.client import Client, connect
 
@@ -35,7 +35,7 @@ def answer(client: Client, command: schema.Message) -> None:
         client.request(schema.ReplyRequest(target=command.id, text=text, nick="disk"))
     except NodeStoppedError:
         raise  # The next run answers the command.
-    except UsageError as error:
+    except (RefusedError, UsageError) as error:
         # The room may have been archived since, and every run would fail again.
         print(f"Skipped a command: {error}", flush=True)
 

@@ -18,7 +18,12 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat import Status, TwistedCluster, TwistedKeyValueStore, UsageError
+from gossipchat import (
+    GossipChatError,
+    Status,
+    TwistedCluster,
+    TwistedKeyValueStore,
+)
 
 SETTLE_TIME = 3
 """Seconds for which a client that has reconnected waits for the other members."""
@@ -77,7 +82,7 @@ async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
             print(f"{name} {endpoint}")
         await cluster.leave()
     elif options.watch:
-        with suppress(UsageError):  # The member has stopped during a check.
+        with suppress(GossipChatError):  # The member has stopped during a check.
             await watch(reactor, cluster, options.watch)
     else:
         await Deferred()  # Run until the process is interrupted.

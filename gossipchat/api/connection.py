@@ -32,6 +32,7 @@ from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.api.dispatch import RequestDispatcher
 from gossipchat.api.protocol import (
     API_VERSION,
+    BORROWED_ERROR_KINDS,
     ENVELOPE_FIELDS,
     ERROR_KINDS,
     JsonObject,
@@ -40,7 +41,12 @@ from gossipchat.api.requests.base import MAX_NUMBER, Access, Result
 from gossipchat.api.requests.cluster import Greeting
 from gossipchat.api.streams import ItemStream
 from gossipchat.api.turns import Pacer
-from gossipchat.base.errors import RateLimitError, RefusedError, UsageError
+from gossipchat.base.errors import (
+    GossipChatError,
+    RateLimitError,
+    RefusedError,
+    UsageError,
+)
 from gossipchat.base.types import BoundedDict
 
 log = Logger()
@@ -127,7 +133,7 @@ class ApiConnection(LineReceiver):
             request = _parse_request(line)
             request_id = _request_id(request)
             self._start_request(request_id, request)
-        except UsageError:
+        except GossipChatError:
             self._send_error(Failure(), request_id)
         if not self._is_waiting_for_turn and not self._pacer.has_time():
             self._set_waiting_for_turn(is_waiting=True)
@@ -370,7 +376,10 @@ def error_object(failure: Failure) -> JsonObject:
     exc = failure.value
     for kind, error_class in ERROR_KINDS.items():
         if isinstance(exc, error_class):
-            error: JsonObject = {"kind": kind, "text": str(exc)}
+            error: JsonObject = {
+                "kind": BORROWED_ERROR_KINDS.get(type(exc), kind),
+                "text": str(exc),
+            }
             if isinstance(exc, RateLimitError):
                 error["retry_after"] = round(exc.retry_after, 3)
             return error

@@ -14,9 +14,11 @@ from gossipchat.base.errors import (
     PositionError,
     RateLimitError,
     RefusedError,
+    SlowConsumerError,
     StorageError,
     UnsupportedError,
     UsageError,
+    WaitTimeoutError,
 )
 
 API_VERSION = 1
@@ -45,6 +47,12 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
 }
 """The exception class for each ``kind`` of error response. The node uses the first
 class that matches an exception, so subclasses must come before their base classes."""
+
+BORROWED_ERROR_KINDS: dict[type[GossipChatError], str] = {
+    WaitTimeoutError: "refused",
+    SlowConsumerError: "usage",
+}
+"""The kind that the node reports for each class that has no kind of its own."""
 
 INTERNAL_ERROR_KINDS = ("no_reachable_member", "no_team")
 """The kinds that only internal requests cause. The others are stable."""

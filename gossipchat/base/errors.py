@@ -1,9 +1,11 @@
 """
 The exceptions that gossipchat raises.
 
-They are grouped by what is at fault: the caller (``UsageError``), another node
-(``PeerError``) or the disk (``StorageError``). Their messages are written to be shown
-to users.
+An exception's class says what to do about it: change the program (``UsageError``), try
+again later (``RefusedError``), or decide whether to keep waiting
+(``WaitTimeoutError``). None of these is a kind of another. Other nodes cause a
+``PeerError``, and the disk a ``StorageError``. The messages are written to be shown to
+users.
 """
 
 import reprlib
@@ -20,21 +22,20 @@ class GossipChatError(Exception):
     Args:
         option: The option that the message suggests changing, such as ``listen``. The
             message does not spell it, because the library calls it an argument.
-
-    Attributes:
-        sent_count: In an error from ``broadcast_many``, how many of the first payloads
-            are known to be on disk.
     """
-
-    sent_count: Stable[int] = 0
 
     def __init__(self, *args: object, option: str | None = None) -> None:
         super().__init__(*args)
         self.option = option
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default calls the class with ``args``, which not every subclass accepts.
+        # A process pool needs this to report a worker's error.
+        return _blank_error, (type(self),), {"args": self.args, **vars(self)}
+
 
 class UsageError(GossipChatError):
-    """The caller made an invalid request. No state was changed."""
+    """The request is invalid, so repeating it cannot help. No state was changed."""
 
 
 class ConfigError(UsageError):
@@ -64,8 +65,25 @@ class AddressUnavailableError(UsageError):
     """
 
 
-class RefusedError(UsageError):
-    """A well-formed request cannot be carried out now. No state was changed."""
+class RefusedError(GossipChatError):
+    """A request cannot be carried out now, but may be later. No state was changed."""
+
+
+class PermanentRefusalError(RefusedError):
+    """
+    This run of the member will never carry out the request.
+
+    The API and the command line report everything that a node rejects as a refusal. The
+    library raises ``UsageError`` instead, so that a program does not retry forever.
+    """
+
+
+class UnfinishedRequestError(RefusedError):
+    """
+    The member stopped during a request, which may have taken effect.
+
+    The API reports a refusal, and the library raises a plain ``GossipChatError``.
+    """
 
 
 class NotMountedError(RefusedError):
@@ -132,12 +150,25 @@ class RateLimitError(RefusedError):
         self.retry_after = retry_after
 
 
-class JoinTimeoutError(RefusedError, TimeoutError):
-    """A member has not joined in time. It is still running, and keeps trying."""
+class WaitTimeoutError(GossipChatError, TimeoutError):
+    """A wait has timed out. The member keeps trying to join, load or replicate."""
 
 
-class WaitTimeoutError(RefusedError, TimeoutError):
-    """``caught_up``, ``flush`` or ``kv`` timed out. The member keeps replicating."""
+class PartialBroadcastError(GossipChatError):
+    """
+    ``broadcast_many`` failed after it had stored some of the payloads.
+
+    The reason is the exception's ``__cause__``.
+
+    Attributes:
+        sent_count: How many of the first payloads are known to be on disk.
+    """
+
+    sent_count: Stable[int]
+
+    def __init__(self, *args: object, sent_count: int = 0) -> None:
+        super().__init__(*args)
+        self.sent_count = sent_count
 
 
 class BroadcastLostError(GossipChatError):
@@ -148,11 +179,11 @@ class ForkedError(UsageError):
     """A member was used in a child of the process that started it."""
 
 
-class SlowConsumerError(UsageError):
+class SlowConsumerError(GossipChatError):
     """A subscriber read too slowly, so its buffer overflowed and it missed events."""
 
 
-class PositionError(UsageError):
+class PositionError(GossipChatError):
     """
     A stream cannot continue from a position, because something may be missing.
 
@@ -161,6 +192,8 @@ class PositionError(UsageError):
             remain. It is 0 if the old position is not one of this data directory's, and
             in an error from ``gossipchat.client``.
     """
+
+    position: Stable[int]
 
     def __init__(self, *args: object, position: int = 0) -> None:
         super().__init__(*args)
@@ -261,10 +294,12 @@ def as_refusal() -> Iterator[None]:
     """
     try:
         yield
-    except RefusedError:
-        raise
     except UsageError as exc:
         raise RefusedError(str(exc)) from None
+
+
+def _blank_error(error_class: type[GossipChatError]) -> GossipChatError:
+    return error_class.__new__(error_class)
 
 
 class _ShortRepr(reprlib.Repr):

@@ -127,7 +127,7 @@ def find_file(client: Client, reference: str) -> schema.Message:
     the file's name.
 
     Raises:
-        UsageError: There is no such message, or it has no file.
+        RefusedError: There is no such message, or it has no file.
     """
     if not re.fullmatch(r"[0-9]{1,15}", reference):
         return client.request(schema.FileRequest(target=reference))

@@ -25,6 +25,7 @@ from gossipchat.base.errors import (
     AddressUnavailableError,
     GossipChatError,
     NotMountedError,
+    RefusedError,
     UsageError,
 )
 from gossipchat.base.system.data_files import HAD_KEY_FILE, KEYRING_FILE
@@ -466,7 +467,7 @@ class MemberService(Service):
             changed_tags = dict(sorted(new.tags.items() - old_tags.items()))
             removed_tags = sorted(old_tags.keys() - new.tags.keys())
             await member.set_tags(changed_tags, drop=removed_tags)
-        except UsageError as exc:
+        except (RefusedError, UsageError) as exc:
             log.error("configuration not reloaded: {error}", error=str(exc))
             return
 

@@ -123,13 +123,13 @@ class AsyncCluster(ThreadedCluster):
         """
         return await self._call(self._operations.reachability)
 
-    async def keys(
+    async def keyring(
         self,
         operation: Literal["list", "install", "use", "remove"],
-        key: bytes | None = None,
+        key: str | None = None,
     ) -> KeysResult:
         """List or change the encryption keys of all members."""
-        return await self._call(self._operations.keys, operation, key)
+        return await self._call(self._operations.keyring, operation, key)
 
     # --- User events and queries ------------------------------------------------------
 
@@ -137,12 +137,15 @@ class AsyncCluster(ThreadedCluster):
         self,
         name: str,
         payload: bytes | bytearray | memoryview = b"",
+        *,
         coalesce: bool = True,
     ) -> UserEvent:
         """
         Gossip a Serf user event to the members that are online, including Serf agents.
         """
-        return await self._call(self._operations.event, name, payload, coalesce)
+        return await self._call(
+            self._operations.event, name, payload, coalesce=coalesce
+        )
 
     def events(self) -> AsyncSubscription[UserEvent]:
         """Return an iterator over all user events from now on."""
@@ -152,14 +155,19 @@ class AsyncCluster(ThreadedCluster):
         self,
         name: str,
         payload: bytes | bytearray | memoryview = b"",
-        timeout: float | None = None,
         *,
+        timeout: float | None = None,
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
     ) -> list[QueryReply]:
-        """Send a Serf query to all members, and collect their acks and responses."""
+        """Send a Serf query, and collect acks and responses for a limited time."""
         return await self._call(
-            self._operations.query, name, payload, timeout, names=names, tags=tags
+            self._operations.query,
+            name,
+            payload,
+            timeout=timeout,
+            names=names,
+            tags=tags,
         )
 
     @public_api

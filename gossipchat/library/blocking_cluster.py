@@ -78,9 +78,9 @@ class Cluster(ThreadedCluster):
             timeout: Seconds to wait, or None for no limit.
 
         Raises:
-            JoinTimeoutError: No other member was reached in time. The member keeps
+            WaitTimeoutError: No other member was reached in time. The member keeps
                 trying.
-            RefusedError: The member stopped before it had joined.
+            UsageError: The member stopped before it had joined.
         """
         self._call(self._operations.joined, timeout)
 
@@ -161,7 +161,7 @@ class Cluster(ThreadedCluster):
             All of the member's tags.
 
         Raises:
-            RefusedError: The tags would exceed the size limit.
+            UsageError: The tags would exceed the size limit.
         """
         return self._call(self._operations.set_tags, put, drop)
 
@@ -183,19 +183,22 @@ class Cluster(ThreadedCluster):
         """
         return self._call(self._operations.reachability)
 
-    def keys(
+    def keyring(
         self,
         operation: Literal["list", "install", "use", "remove"],
-        key: bytes | None = None,
+        key: str | None = None,
     ) -> KeysResult:
         """
         List or change the encryption keys of all members.
 
         Args:
             operation: What every member is to do.
-            key: The key to operate on, or None for ``list``.
+            key: The key to operate on, in base64, or None for ``list``.
+
+        Raises:
+            UsageError: The key is invalid, or the cluster has no shared key.
         """
-        return self._call(self._operations.keys, operation, key)
+        return self._call(self._operations.keyring, operation, key)
 
     # --- User events and queries ------------------------------------------------------
 
@@ -203,6 +206,7 @@ class Cluster(ThreadedCluster):
         self,
         name: str,
         payload: bytes | bytearray | memoryview = b"",
+        *,
         coalesce: bool = True,
     ) -> UserEvent:
         """
@@ -218,9 +222,10 @@ class Cluster(ThreadedCluster):
             cluster has spread the earlier events. Events arrive in no particular order.
 
         Raises:
+            UsageError: The event is too large.
             RefusedError: This member cannot join, or too many events are waiting.
         """
-        return self._call(self._operations.event, name, payload, coalesce)
+        return self._call(self._operations.event, name, payload, coalesce=coalesce)
 
     def events(self) -> Subscription[UserEvent]:
         """Return an iterator over all user events from now on."""
@@ -230,8 +235,8 @@ class Cluster(ThreadedCluster):
         self,
         name: str,
         payload: bytes | bytearray | memoryview = b"",
-        timeout: float | None = None,
         *,
+        timeout: float | None = None,
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
     ) -> list[QueryReply]:
@@ -241,17 +246,24 @@ class Cluster(ThreadedCluster):
         Args:
             name: The query's name.
             payload: The query's data. The whole query must fit in one packet.
-            timeout: Seconds to wait for replies. None uses Serf's default.
+            timeout: Seconds to wait for replies. A query always has a time limit: None
+                selects Serf's default, which is 3.2 seconds for up to nine members.
             names: If not empty, only the members with these names are queried, and the
                 query returns as soon as all of them have responded.
             tags: If given, only members whose tags match all of these regular
                 expressions (in Go's syntax) are queried.
 
         Raises:
+            UsageError: The query is too large, or a filter is invalid.
             RefusedError: This member cannot join, or has too many queries in progress.
         """
         return self._call(
-            self._operations.query, name, payload, timeout, names=names, tags=tags
+            self._operations.query,
+            name,
+            payload,
+            timeout=timeout,
+            names=names,
+            tags=tags,
         )
 
     @public_api
@@ -301,7 +313,7 @@ class Cluster(ThreadedCluster):
         Raises:
             WaitTimeoutError: The store is not loaded in time, or lacks a required key.
                 The error says why.
-            RefusedError: This member is in a team.
+            UsageError: This member is in a team.
         """
         service = self._call(load_store, self._lifecycle, timeout, require, stale=stale)
         return KeyValueStore(self, service)
@@ -332,11 +344,14 @@ class Cluster(ThreadedCluster):
         """
         Send any number of broadcasts in order, much faster than a loop would.
 
-        If any payload is invalid, none is sent. A crash or a full disk can leave only
-        the first few sent, but never a gap. The error's ``sent_count`` says how many.
+        If any payload is invalid, none is sent. A crash, a full disk or ``leave`` can
+        end the call after only the first few, but never leaves a gap.
 
         Returns:
             The messages' IDs, once all of them have been written to disk.
+
+        Raises:
+            PartialBroadcastError: Only some were sent. ``sent_count`` says how many.
         """
         return self._broadcast(checked_payloads(payloads), topic)
 

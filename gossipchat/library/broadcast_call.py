@@ -10,8 +10,9 @@ from contextlib import suppress
 from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.errors import GossipChatError
+from gossipchat.base.errors import PartialBroadcastError
 from gossipchat.library.futures import LockFreeFuture
+from gossipchat.library.public_errors import public_error
 
 
 class BroadcastCall(Struct, kw_only=True, eq=False):
@@ -58,11 +59,13 @@ def _set_results(calls: Iterable[BroadcastCall], error: BaseException | None) ->
 
 def _error_for(call: BroadcastCall, error: BaseException) -> BaseException:
     # Each caller gets its own exception, because raising one extends its traceback.
-    message = str(error)
-    if call.ids:
-        count = f"{len(call.ids)} of {len(call.payloads)}"
-        message += f" (the first {count} broadcasts are on disk)"
-    own_error = type(error)(message)
-    if isinstance(own_error, GossipChatError):
-        own_error.sent_count = len(call.ids)
-    return own_error
+    reason = public_error(error)
+    if not call.ids:
+        return reason
+    partial_error = PartialBroadcastError(
+        f"only the first {len(call.ids)} of {len(call.payloads)} broadcasts are known"
+        f" to be on disk: {reason}",
+        sent_count=len(call.ids),
+    )
+    partial_error.__cause__ = reason
+    return partial_error

@@ -8,7 +8,11 @@ from math import inf
 
 from twisted.internet.task import deferLater
 
-from gossipchat.base.errors import BroadcastLostError, RefusedError, WaitTimeoutError
+from gossipchat.base.errors import (
+    BroadcastLostError,
+    UsageError,
+    WaitTimeoutError,
+)
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.core.events import AskForReceipts, ReportExpired
@@ -16,6 +20,7 @@ from gossipchat.gossip.log.ranges import Ranges
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
 from gossipchat.gossip.replication.events import CompareLogs
+from gossipchat.library.public_errors import STOPPED
 from gossipchat.member.async_utils import POLL_INTERVAL
 from gossipchat.member.running import RunningMember
 from gossipchat.node.machines import chat_of
@@ -182,7 +187,7 @@ class Wait:
             )
         await deferLater(self._member.reactor, min(seconds, remaining))
         if not self._is_open():
-            raise RefusedError("this member has stopped")
+            raise UsageError(STOPPED)
 
     def _describe_isolation(self) -> str:
         if not self._member.joined.has_fired:

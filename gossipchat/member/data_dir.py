@@ -17,7 +17,12 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.errors import GossipChatError, StorageError, UsageError
+from gossipchat.base.errors import (
+    GossipChatError,
+    RefusedError,
+    StorageError,
+    UsageError,
+)
 from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
@@ -122,7 +127,7 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
         return keyring.KeyRing([keyring.parse_key(key) for key in encoded_keys])
     except OSError as exc:
         raise StorageError(f"cannot read the keyring {path}: {exc.strerror}") from None
-    except (UsageError, ValueError):
+    except (RefusedError, UsageError, ValueError):
         raise StorageError(
             f"{path} is not a valid keyring; expected a JSON array of base64 keys of"
             " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"

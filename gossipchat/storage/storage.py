@@ -25,6 +25,8 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import (
     GossipChatError,
+    PositionError,
+    RefusedError,
     StorageCorruptError,
     StorageError,
     UsageError,
@@ -359,7 +361,7 @@ class Storage:
         Args:
             query: A function that takes a ``Reader``.
             done: Called on the reader thread with the query's result, the
-                ``UsageError`` that it raised, or a ``StorageError``.
+                error with which it rejected the request, or a ``StorageError``.
         """
         self._queue(
             self._read_queue, StorageJob(work=lambda: query(self.reader), done=done)
@@ -447,7 +449,7 @@ class Storage:
         while (job := self._read_queue.get()) is not None:
             try:
                 result = job.work()
-            except UsageError as exc:
+            except (PositionError, RefusedError, UsageError) as exc:
                 result = exc
                 # The traceback's frames may keep a cursor, and thus a snapshot, open.
                 clear_frames(exc.__traceback__)

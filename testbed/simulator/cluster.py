@@ -20,7 +20,7 @@ from typing import Any, Protocol, TypeVar, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.base.errors import DecodeError, UsageError
+from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat
@@ -1264,7 +1264,7 @@ class SimulatedNode(Process):
         if task.operation != "list":
             try:
                 getattr(keyring, task.operation)(task.key or b"")
-            except UsageError as exc:
+            except (RefusedError, UsageError) as exc:
                 return membership.KeyTaskDone(task.task, ok=False, message=str(exc))
         self.key_file = keyring.keys
         keys = tuple(map(format_key, keyring.keys))

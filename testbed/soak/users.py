@@ -12,7 +12,13 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.base.errors import GossipChatError, NodeStoppedError, UsageError
+from gossipchat.base.errors import (
+    GossipChatError,
+    NodeStoppedError,
+    PositionError,
+    RefusedError,
+    UsageError,
+)
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.client.connection import Client
@@ -459,6 +465,6 @@ def _is_known_to_lack(device: Device, write: Write, node_id: str | None) -> bool
             return False
         try:
             list(client.stream(request))
-        except UsageError as exc:
+        except (PositionError, RefusedError, UsageError) as exc:
             return write.id in str(exc)
     return False

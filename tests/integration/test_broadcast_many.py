@@ -13,6 +13,7 @@ from gossipchat import (
     BroadcastId,
     BroadcastMessage,
     Cluster,
+    GossipChatError,
     RefusedError,
     UsageError,
 )
@@ -105,7 +106,7 @@ def test_full_queue_and_abort_fail_calls_instead_of_hanging(tmp_path: Path) -> N
             with pytest.raises(RefusedError, match="already waiting"):
                 await cluster.broadcast(b"a")
             await cluster.abort()
-            with pytest.raises(RefusedError, match="shutting down"):
+            with pytest.raises(GossipChatError, match="may have taken effect"):
                 await large
 
     asyncio.run(overfill_and_abort())

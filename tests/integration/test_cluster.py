@@ -33,7 +33,6 @@ from tests.integration.support import IntegrationTestCase, alive_names, wait_unt
 
 KEY = "AAECAwQFBgcICQoLDA0ODw=="
 OTHER_KEY = "EBESExQVFhcYGRobHB0eHw=="
-OTHER_KEY_BYTES = bytes(range(16, 32))
 
 
 async def wait_for_status(
@@ -72,7 +71,7 @@ class MembershipTests(IntegrationTestCase):
 
         tags = await bob.set_tags({"role": "spare"}, drop=["zone"])
         self.assertEqual(tags["role"], "spare")
-        with self.raises(RefusedError, "512"):
+        with self.raises(UsageError, "512"):
             await bob.set_tags({"role": "x" * 600})
         for name in ("gc", "gc-kind", "gc-store", "gc-later"):
             with self.raises(UsageError, "reserved"):
@@ -129,8 +128,9 @@ class MembershipTests(IntegrationTestCase):
         alice = await self.start_member("alice")
         await self.start_member("bob", alice)
 
+        with self.raises(UsageError, "itself"):
+            await alice.forget("alice")
         for name, message in [
-            ("alice", "itself"),
             ("bob", "only dead members"),
             ("unknown", "no member"),
         ]:
@@ -197,7 +197,7 @@ class MessagingTests(IntegrationTestCase):
         for subscription in subscriptions:
             event = await anext(subscription)
             self.assertEqual((event.name, event.payload), ("deploy", b"\x00v1"))
-        with self.assertRaises(RefusedError):
+        with self.assertRaises(UsageError):
             await alice.event("deploy", bytes(5000))
         self.assertEqual(os.listdir(directory), [])
 
@@ -391,11 +391,11 @@ class MessagingTests(IntegrationTestCase):
     async def test_broadcast_methods_require_chat(self) -> None:
         alice = await self.start_member("alice")
 
-        with self.raises(RefusedError, "broadcasts=True"):
-            alice.broadcast(b"")
-        with self.raises(RefusedError, "broadcasts=True"):
+        with self.raises(UsageError, "broadcasts=True"):
+            await alice.broadcast(b"")
+        with self.raises(UsageError, "broadcasts=True"):
             alice.broadcasts()
-        with self.raises(RefusedError, "broadcasts=True"):
+        with self.raises(UsageError, "broadcasts=True"):
             alice.subscribe_broadcasts(print)
 
 
@@ -405,14 +405,18 @@ class EncryptionTests(IntegrationTestCase):
         bob = await self.start_member("bob", alice, keyring=[KEY])
 
         for operation in ("install", "use"):
-            result = await alice.keys(operation, OTHER_KEY_BYTES)
+            result = await alice.keyring(operation, OTHER_KEY)
             self.assertFalse(result.problems)
         with self.raises(UsageError, "install"):
-            await alice.keys("unknown-operation")  # type: ignore[arg-type]
+            await alice.keyring("unknown-operation")  # type: ignore[arg-type]
+        with self.raises(UsageError, "requires a key"):
+            await alice.keyring("use")
+        with self.raises(UsageError, "does not take a key"):
+            await alice.keyring("list", KEY)
         with self.raises(UsageError, "16, 24 or 32"):
-            await alice.keys("use")
+            await alice.keyring("use", "c2hvcnQ=")
 
-        listing = await bob.keys("list")
+        listing = await bob.keyring("list")
         self.assertEqual(listing.keys, {KEY: 2, OTHER_KEY: 2})
         self.assertEqual(listing.primary, OTHER_KEY)
 
@@ -466,7 +470,7 @@ class LifecycleTests(IntegrationTestCase):
                 await member.start()
             with self.raises(UsageError, "has stopped"):
                 member.members()
-            with self.raises(RefusedError, "has stopped"):
+            with self.raises(UsageError, "has stopped"):
                 await member.joined()
 
     async def test_cluster_gone_method_reports_a_crash_that_happens_while_leaving(
@@ -485,7 +489,7 @@ class LifecycleTests(IntegrationTestCase):
 
         await alice.abort()
 
-        with self.raises(RefusedError, "has stopped"):
+        with self.raises(UsageError, "has stopped"):
             await joining
 
     async def test_cluster_service_starts_and_stops_its_member(self) -> None:
@@ -508,7 +512,7 @@ class LifecycleTests(IntegrationTestCase):
         alice: Any = await self.start_member("alice", tags={"role": "web"})
         events: list[object] = []
         alice.subscribe_events(events.append)
-        invalid_calls: list[tuple[Callable[[], object], str]] = [
+        invalid_calls: list[tuple[Callable[[], Any], str]] = [
             (lambda: alice.set_tags({"http": 8080}), "put"),
             (lambda: alice.set_tags({1: "x"}), "put"),
             (lambda: alice.set_tags([("a", "b")]), "put"),
@@ -529,11 +533,11 @@ class LifecycleTests(IntegrationTestCase):
 
         for call, parameter in invalid_calls:
             with self.raises(UsageError, f": {parameter} is "):
-                call()
+                await call()
         with self.raises(UsageError, "^query: timeout is nan, "):
-            alice.query("load", timeout=float("nan"))
+            await alice.query("load", timeout=float("nan"))
         with self.raises(TypeError, "unknown_argument"):
-            alice.query(unknown_argument=1)
+            await alice.query(unknown_argument=1)
 
         self.assertEqual(alice.members()[0].tags["role"], "web")
         self.assertEqual(events, [])

@@ -192,12 +192,13 @@ class ReadingAndWritingTests(KeyValueTestCase):
             "513 bytes": lambda: store.delete("k" * 513),
             "timeout is -1": lambda: store.flush(-1),
             "require is 'key'": lambda: member.kv(require="key"),
-            "Raise kv.max_bytes": lambda: store.put("second", b""),
         }
 
         for message, call in calls.items():
             with self.raises(UsageError, message):
                 await call()
+        with self.raises(RefusedError, "Raise kv.max_bytes"):
+            await store.put("second", b"")
 
         self.assertEqual(store.items(), [("key", bytes(600))])
         self.assertIn("kv.max_bytes", (await warning_texts(member))["messages_refused"])
@@ -250,7 +251,7 @@ class WaitingTests(KeyValueTestCase):
 
         await member.leave()
 
-        with self.raises(RefusedError, "has stopped"):
+        with self.raises(UsageError, "has stopped"):
             await opening
 
     @pytest.mark.full

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from gossipchat import Cluster, JoinTimeoutError
+from gossipchat import Cluster, WaitTimeoutError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, encode
 from gossipchat.member.joining import MEMBER_LIST_WAIT
@@ -42,7 +42,7 @@ def test_gossip_that_overtakes_a_slow_seeds_list_does_not_complete_the_join() ->
             sender.sendto(encode(alive), cluster.address)
         wait_until(lambda: len(cluster.members()) == 2, "the gossip", PATIENCE)
 
-        with pytest.raises(JoinTimeoutError, match="member list"):
+        with pytest.raises(WaitTimeoutError, match="member list"):
             cluster.joined(2 * MEMBER_LIST_WAIT)
         may_answer.set()
         cluster.joined(PATIENCE)

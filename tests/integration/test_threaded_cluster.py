@@ -19,7 +19,7 @@ from packaging.version import Version
 from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import AsyncCluster, Change, ChangeKind, Cluster, IncomingQuery
-from gossipchat.base.errors import JoinTimeoutError, RefusedError, UsageError
+from gossipchat.base.errors import RefusedError, UsageError, WaitTimeoutError
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 from twisted import __version__ as twisted_version
 
@@ -268,7 +268,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertFalse(alice.owns("job", {"role": "db"}))
         with self.raises(RefusedError, "no live member"):
             alice.owner("job", {"role": "db"})
-        with self.raises(RefusedError, "512"):
+        with self.raises(UsageError, "512"):
             bob.set_tags({"role": "x" * 600})
         with self.raises(RefusedError, "only dead members"):
             alice.forget("bob")
@@ -332,7 +332,7 @@ class BlockingTests(ThreadedTestCase):
         other = unused_port()
         seeds = [f"localhost:{own}", f"127.0.0.1:{other}"]
         with Cluster(listen=f"127.0.0.1:{own}", seeds=seeds) as cluster:
-            with self.raises(JoinTimeoutError, f"after 0.5 s: .*127.0.0.1:{other}"):
+            with self.raises(WaitTimeoutError, f"after 0.5 s: .*127.0.0.1:{other}"):
                 cluster.joined(timeout=0.5)
 
             self.start("late", listen=f"127.0.0.1:{other}")
@@ -346,7 +346,7 @@ class BlockingTests(ThreadedTestCase):
 
         cluster.leave()
 
-        with self.raises(RefusedError, "has stopped"):
+        with self.raises(UsageError, "has stopped"):
             cluster.joined()
         with self.raises(UsageError, "only once"):
             cluster.start()

@@ -13,8 +13,8 @@ from gossipchat import (
     Change,
     ChangeKind,
     PositionError,
-    RefusedError,
     TwistedCluster,
+    UsageError,
     WaitTimeoutError,
 )
 from tests.integration.support import (
@@ -164,7 +164,7 @@ class CaughtUpTests(WaitTestCase):
 
         await worker.leave()
 
-        with self.raises(RefusedError, "has stopped"):
+        with self.raises(UsageError, "has stopped"):
             await waiting
 
 

@@ -324,7 +324,9 @@ def test_queued_message_is_rejected_if_its_device_is_removed_before_it_is_signed
     effects = hub.feed(write)
 
     assert of_type(RequestRejected, effects) == [
-        RequestRejected("queued", "this device has been removed from the team")
+        RequestRejected(
+            "queued", "this device has been removed from the team", is_permanent=True
+        )
     ]
 
 

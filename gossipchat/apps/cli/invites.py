@@ -172,7 +172,7 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
     The user is asked to confirm only if standard input is a terminal.
     """
     # A removed device, or one without chat, must still be able to leave.
-    with suppress(UsageError):
+    with suppress(RefusedError, UsageError):
         _warn_founder(client)
     if not assume_yes and sys.stdin.isatty():
         _confirm(LEAVE_TEAM, "gossipchat team leave --yes")
@@ -205,7 +205,7 @@ def _ask_for_name(client: Client, *, has_nick: bool) -> None:
             nick = _prompt(f"Your nick, for mentions [{offer}]", default=offer)
         try:
             person = client.request(schema.NickRequest(nick=nick, name=name))
-        except UsageError as exc:
+        except (RefusedError, UsageError) as exc:
             _tell(f"Error: {exc}")
 
 

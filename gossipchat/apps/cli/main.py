@@ -75,9 +75,9 @@ def run(args: Sequence[str]) -> int:
 
 def exit_status_for(error: Exception) -> int:
     """Return the exit status of a command that has failed with an expected error."""
-    from gossipchat.base.errors import RefusedError, UsageError
+    from gossipchat.base.errors import PositionError, SlowConsumerError, UsageError
 
-    if isinstance(error, UsageError) and not isinstance(error, RefusedError):
+    if isinstance(error, UsageError | PositionError | SlowConsumerError):
         return EXIT_USAGE
     return EXIT_FAILURE
 

@@ -186,7 +186,7 @@ class TypingHints:
             self._moderation.authorize(request)
             if isinstance(conversation, DirectConversation):
                 self._people.trust.require(conversation.other(person), person)
-        except UsageError:
+        except (RefusedError, UsageError):
             return False
         return True
 

@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterator
 from contextlib import suppress
 
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.room_roster import RoomStatement
 from gossipchat.chat.core.state import ChatState
@@ -48,7 +48,7 @@ class RoomUpkeep:
             if person not in known.roster.members:
                 continue
             # A change that exceeds a limit is left to the room's admins.
-            with suppress(UsageError):
+            with suppress(RefusedError, UsageError):
                 for draft in self._changes_for_member(room, known, grant):
                     yield draft, self._device_of(person).key
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from gossipchat.api import schema
-from gossipchat.base.errors import GossipChatError, UsageError
+from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.status import NodeStatus, StatusWarning, WarningNotices
 from gossipchat.base.types import BoundedDict
 from gossipchat.base.warnings import MEMBERS_DEAD
@@ -174,7 +174,7 @@ class MessageRelay:
             await self._output.pace()
             try:
                 message = await self._api.request(schema.MessageRequest(target=id))
-            except UsageError:
+            except (RefusedError, UsageError):
                 omitted -= 1
                 continue  # The message has expired or been discarded.
             if message.arrived < earliest:

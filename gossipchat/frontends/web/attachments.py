@@ -28,7 +28,12 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from gossipchat.api.uploads import UploadRegistry
-from gossipchat.base.errors import GossipChatError, StorageError, UsageError
+from gossipchat.base.errors import (
+    GossipChatError,
+    RefusedError,
+    StorageError,
+    UsageError,
+)
 from gossipchat.chat.model.attachments import image_type_of
 from gossipchat.frontends.http import send_text
 from gossipchat.frontends.preauth_limits import Slot
@@ -123,7 +128,7 @@ class AttachmentRoutes:
         with self._transfer(exchange, incoming.person):
             try:
                 written = incoming.start(exchange.set_paused)
-            except UsageError as exc:
+            except (RefusedError, UsageError) as exc:
                 raise _HttpError(409, _sentence(exc)) from None
             exchange.expect_progress()
             request.channel.consume_body = feed
@@ -177,7 +182,7 @@ class AttachmentRoutes:
             raise _HttpError(404, INVALID_LINK)
         try:
             return self._node.view(link.person)
-        except UsageError:
+        except (RefusedError, UsageError):
             raise _HttpError(404, INVALID_LINK) from None
 
     @contextmanager

@@ -189,7 +189,7 @@ class Inviter(Struct, frozen=True, kw_only=True):
             if is_handle_taken(self.roster, handle, handles_in_use):
                 return DenialReason.HANDLE_TAKEN
             return self._grant(application, handle)
-        except UsageError:
+        except (RefusedError, UsageError):
             return DenialReason.INVALID
 
     def propose(self, application: JoinApplication) -> DeviceProof | DenialReason:

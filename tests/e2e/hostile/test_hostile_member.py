@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.log.batch import Batch
@@ -402,7 +402,7 @@ class HonestTeam:
             latest = next(reversed(self._sent[room]))
             try:
                 self.anna.request("message", target=latest)
-            except UsageError as exc:
+            except (RefusedError, UsageError) as exc:
                 damage[room] = [f"{latest}: {exc}"]
                 return False
             damage[room] = list(self._find_damage(room).values())

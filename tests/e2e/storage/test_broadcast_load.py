@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat import Cluster, PositionError, StorageError
+from gossipchat import Cluster, PartialBroadcastError, PositionError, StorageError
 from testbed.lab import Lab
 from testbed.lab.disks import disk_with_power_switch, fill, small_disk
 from testbed.lab.lab_process import Program
@@ -155,8 +155,9 @@ def test_full_disk_ends_a_call_without_a_gap_and_says_where(lab: Lab) -> None:
         filler = fill(disk)
         (disk / "room").unlink()
 
-        with pytest.raises(StorageError) as failure:
+        with pytest.raises(PartialBroadcastError) as failure:
             sender.broadcast_many(numbered(0, 30_000))
+        assert isinstance(failure.value.__cause__, StorageError)
         count = failure.value.sent_count
         assert f"the first {count} of 30000" in str(failure.value)
         filler.unlink()

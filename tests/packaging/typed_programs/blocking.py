@@ -9,7 +9,7 @@ from gossipchat import (
     KeyChange,
     KeyValueStore,
     NodeStatus,
-    StorageError,
+    PartialBroadcastError,
 )
 
 
@@ -24,7 +24,7 @@ def main() -> None:
         cluster.answer("echo", lambda query: query.payload)
         try:
             cluster.broadcast_many([b"a", b"b"])
-        except StorageError as error:
+        except PartialBroadcastError as error:
             assert_type(error.sent_count, int)
 
         store = assert_type(cluster.kv(), KeyValueStore)

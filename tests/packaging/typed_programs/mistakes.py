@@ -29,7 +29,7 @@ async def use_blocking(cluster: Cluster, store: KeyValueStore) -> None:
     await cluster.status()  # type: ignore[misc]
     cluster.status().result()  # type: ignore[attr-defined]
     cluster.broadcast("text")  # type: ignore[arg-type]
-    cluster.keys("instal")  # type: ignore[arg-type]
+    cluster.keyring("instal")  # type: ignore[arg-type]
     cluster.answer("load", handle_query)  # type: ignore[arg-type]
     cluster.subscribe(handle_change)  # type: ignore[arg-type]
     store.put("key", "text")  # type: ignore[arg-type]

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.errors import RefusedError
+from gossipchat.base.errors import UsageError
 from gossipchat.library.broadcast_call import BroadcastCall
 from gossipchat.library.broadcast_log import BroadcastLog
 from gossipchat.library.futures import LockFreeFuture
@@ -19,4 +19,4 @@ def test_closing_the_log_fails_the_calls_that_are_waiting(tmp_path: Path) -> Non
     log.close()
 
     assert future.done()
-    assert isinstance(future.exception(), RefusedError)
+    assert isinstance(future.exception(), UsageError)

@@ -5,7 +5,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail, succeed
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.errors import RefusedError, StorageError
+from gossipchat.base.errors import PartialBroadcastError, RefusedError, StorageError
 from gossipchat.chat.config import ChatConfig
 from gossipchat.library.broadcast_call import BroadcastCall
 from gossipchat.library.broadcast_queue import CallQueue
@@ -36,5 +36,6 @@ def test_error_of_a_call_that_fails_midway_says_how_many_were_sent() -> None:
     queue.advance()
 
     error = future.exception()
-    assert isinstance(error, StorageError)
+    assert isinstance(error, PartialBroadcastError)
+    assert isinstance(error.__cause__, StorageError)
     assert error.sent_count == 2

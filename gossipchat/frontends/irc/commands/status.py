@@ -1,7 +1,7 @@
 """The ``*status`` user, which reports on the node and runs slash commands."""
 
 from gossipchat.api import schema
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.status import NodeStatus, offline_members
 from gossipchat.base.wording import pluralize
 from gossipchat.frontends.irc.client import IrcClient
@@ -28,7 +28,7 @@ async def answer_status_query(client: IrcClient, text: str) -> None:
         output.send(Reply("PRIVMSG", [STATUS_NICK, text], client.people.own_source))
     try:
         lines = await _run(client, text.strip())
-    except UsageError as exc:
+    except (RefusedError, UsageError) as exc:
         lines = [str(exc)]
     answer = Reply("PRIVMSG", [output.nick], source=STATUS_SOURCE)
     for line in filter(None, lines):

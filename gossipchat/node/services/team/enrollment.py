@@ -204,7 +204,7 @@ class Enrollment:
         with suppress(StorageError):
             if self._chat is not None:
                 people = self._chat.people
-                with suppress(UsageError):
+                with suppress(RefusedError, UsageError):
                     people.rename(people.owner, name.handle, name.display_name)
                 await self._chat.storage.settled()
                 await self._chat.storage.flush()

@@ -220,7 +220,7 @@ class Servers:
         if value != self._member.tags.get(name):
             tags = {} if value is None else {name: value}
             request = TagsRequest(request_id=object(), put=tags, drop=(name,))
-            with suppress(UsageError):  # The operator's own tags have left no room.
+            with suppress(RefusedError):  # The operator's own tags have left no room.
                 await self._member.driver.request(request)
 
     def _further_ipv6_address(self) -> str | None:

@@ -23,6 +23,8 @@ from gossipchat.base import errors
         (errors.PositionError(), "position", 2),
         (errors.SlowConsumerError(), "usage", 2),
         (errors.RefusedError(), "refused", 1),
+        (errors.PermanentRefusalError(), "refused", 1),
+        (errors.UnfinishedRequestError(), "refused", 1),
         (errors.WaitTimeoutError(), "refused", 1),
         (errors.NotMountedError(), "refused", 1),
         (errors.NodeNotRunningError(), "refused", 1),

@@ -3,7 +3,7 @@
 import pytest
 from msgspec import msgpack
 
-from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Reference, RoomName, batched
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
@@ -143,7 +143,7 @@ def test_message_with_more_mentions_than_can_be_notified_is_refused() -> None:
     mentions = [f"@p{number}" for number in numbers]
 
     team.wait(team.alice.sending.send(LOBBY, Say(text=" ".join(mentions[1:]))))
-    with pytest.raises(UsageError, match="@here"):
+    with pytest.raises(RefusedError, match="@here"):
         team.wait(team.alice.sending.send(LOBBY, Say(text=" ".join(mentions))))
 
 

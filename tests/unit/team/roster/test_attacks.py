@@ -13,7 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 from nacl import bindings
 
-from gossipchat.base.errors import DecodeError, UsageError
+from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.team.identity.hosted import HostedKeys
 from gossipchat.team.roster.changes import sign_grant, statements_to_review
@@ -575,7 +575,7 @@ def test_known_weakness_admin_can_block_a_demotion_but_not_a_removal(
     smuggle_record(team, attacker, victim)
 
     assert victim.device in team.roster().devices
-    with pytest.raises(UsageError, match="was removed"):
+    with pytest.raises(RefusedError, match="was removed"):
         team.grant(team.owner, victim.person, MEMBER, [victim])
     team.grant(team.owner, victim.person, None)
     assert victim.person not in team.roster().people
