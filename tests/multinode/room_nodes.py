@@ -276,7 +276,10 @@ class Node:
                 return self._start_timer(item)
             case effects.Notify(effects.HandlingFailed(_, exc)):
                 raise exc
-        produced = self.chat.handle(item, self._moment())
+        return self._pass_to_chat(item) if isinstance(item, events.Event) else []
+
+    def _pass_to_chat(self, event: events.Event) -> Iterable[Any]:
+        produced = self.chat.handle(event, self._moment())
         self._chat_effects += produced
         return produced
 

@@ -639,26 +639,33 @@ FollowUp = (
     | NameVoteLost
 )
 
-SharedEvent = (
-    effects.Started | effects.TimerFired | effects.Stalled | effects.LeaveRequest
-)
 StreamEvent = StreamReceived | StreamResponseReceived | StreamFailed
-NetworkEvent = PacketReceived | PacketRejected | StreamEvent
 LinkEvent = effects.LinkMade | effects.LinkLost | MembershipFrameReceived
 AddressEvent = AddressChanged | IdentityChecked
-Event = (
-    SharedEvent
-    | NetworkEvent
-    | LinkEvent
-    | AddressEvent
+DepartureRequest = (
+    AnnounceLeaveRequest
+    | effects.LeaveRequest
+    | ForgetMemberRequest
+    | ForceLeaveRequest
+)
+NodeEvent = (
+    effects.Started
+    | effects.Stalled
+    | RelayCongested
     | JoinClusterRequest
     | SyncRequest
-    | RelayCongested
-    | ForgetMemberRequest
-    | AnnounceLeaveRequest
-    | ForceLeaveRequest
     | DevicesChanged
+    | PacketRejected
+)
+Event = (
+    PacketReceived
+    | effects.TimerFired
+    | StreamEvent
+    | LinkEvent
+    | AddressEvent
     | SerfRequest
+    | DepartureRequest
+    | NodeEvent
 )
 
 NetworkEffect = SendPacket | OpenStream | RespondOnStream | CheckIdentity

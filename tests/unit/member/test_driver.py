@@ -1,8 +1,9 @@
 """Tests for the driver: containing bugs, completing requests, and the reactor clock."""
 
-from typing import Any
+from typing import Any, cast
 
 import pytest
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
@@ -52,6 +53,10 @@ BAD_FRAME: Any = "bad frame"
 LINK_WITH_ROOM = 2
 
 
+class UnknownEffect(Struct):
+    """An effect that nothing carries out."""
+
+
 class Harness(Clock):
     """
     A driver, and a single fake that serves as its reactor, peer, transport and storage.
@@ -81,7 +86,7 @@ class Harness(Clock):
 
     def perform(self, *effects: object) -> None:
         """Make the peer return these effects to the driver."""
-        self.driver.feed(list(effects))
+        self.driver.feed(cast(Any, list(effects)))
 
     def request(self, request_id: int, on_reply: Any = None) -> list[Any]:
         return outcome(self.driver.request(ReachabilityRequest(request_id), on_reply))
@@ -156,6 +161,17 @@ def test_failed_effect_crashes_the_node_only_if_the_effect_is_essential() -> Non
         harness.perform(Reveal(wall_ms=1))
     assert harness.crash_count == 1
     assert harness.ended_links == []
+
+
+def test_effect_without_a_handler_is_logged_and_does_not_stop_the_node() -> None:
+    """Input from the network can lead to any effect, by way of a timer or the disk."""
+    harness = Harness()
+
+    with logging_failures(TypeError):
+        harness.perform(UnknownEffect(), UnknownEffect(), Count("later"))
+
+    assert harness.crash_count == 0
+    assert harness.driver.counts == {"effects.failed": 2, "later": 1}
 
 
 def test_link_with_buffer_space_is_reported_as_drained_immediately() -> None:
@@ -288,7 +304,10 @@ def test_member_without_a_file_service_refuses_to_store_a_replica() -> None:
     harness = Harness()
     file = FileRef(AuthorKey(bytes(32)), size=1, digest=bytes(32))
 
-    harness.perform(files.OpenDownload(file, is_replica=True))
+    with logging_failures():
+        harness.perform(
+            files.OpenDownload(file, is_replica=True), files.CloseDownload(file)
+        )
 
     assert harness.handled == [files.DownloadFailed(file, "this node stores no files")]
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.chat.machine import Chat
 from gossipchat.gossip.effects import BatchesArrived, Count, Moment, Notify
+from gossipchat.gossip.kv.events import FlushRequest
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
     Member,
@@ -115,6 +116,24 @@ def test_datagram_is_sent_to_the_current_address_of_a_known_member(
 
     packet = SendPacket(OTHER_ADDRESS, (encode(DatagramMessage(LOCAL_KEY, DIGEST)),))
     assert effect == (packet if is_sent else Count("datagrams.unaddressed"))
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        pytest.param("nonsense", id="not-an-event"),
+        pytest.param(events.AnnounceLeaveRequest, id="class-in-place-of-an-instance"),
+        pytest.param(Count("effect"), id="effect"),
+        pytest.param(FlushRequest(), id="for-a-missing-state-machine"),
+    ],
+)
+def test_event_that_no_state_machine_receives_is_an_error(event: Any) -> None:
+    node = PeerHarness()
+
+    with pytest.raises(TypeError, match="no state machine receives"):
+        node.peer.handle(event, NOW)
+
+    assert node.membership.received == []
 
 
 def test_packet_is_split_among_state_machines_and_unknown_parts_are_counted() -> None:
