@@ -440,7 +440,6 @@ class Client:
         self.send_bytes(json.dumps(fields).encode("ascii") + b"\n")
         return request_id
 
-    @stable
     def send_bytes(self, data: bytes) -> None:
         """
         Send raw bytes to the node, such as the file content of an upload.

@@ -17,7 +17,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 import msgspec
 from msgspec import Struct, ValidationError
 
-from gossipchat.base.stability import stable_fields
+from gossipchat.base.stability import documented_fields, stable_fields
 from gossipchat.chat.model.spans import ListItem, Span, Text
 
 ResultT = TypeVar("ResultT")
@@ -31,8 +31,8 @@ def convert_result(fields: object, result_type: type[ResultT]) -> ResultT:
 
     An unknown value of an enumeration becomes an instance that equals its string, and
     none of the members. An unknown span is replaced by its children or its text. An
-    internal field of a stable result gets its default, or else None, if it is missing
-    or has changed.
+    internal field, or a provisional field of a stable result, gets its default, or else
+    None, if it is missing or has changed.
 
     Raises:
         ValidationError: The JSON does not have the result's form.
@@ -67,11 +67,12 @@ def _fields(struct: Any) -> tuple[msgspec.structs.FieldInfo, ...]:
 
 @cache
 def _internal_fields(struct: Any) -> frozenset[str]:
-    """Return the fields of a stable result that a later release may change or drop."""
-    stable = stable_fields(struct)
-    if not stable:
+    """Return the fields of a public result that a program can do without."""
+    # A change to a provisional field must not break the users of the stable ones.
+    needed = stable_fields(struct) or documented_fields(struct)
+    if not needed:
         return frozenset()
-    return frozenset(field.name for field in _fields(struct)).difference(stable)
+    return frozenset(field.name for field in _fields(struct)).difference(needed)
 
 
 @cache

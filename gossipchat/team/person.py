@@ -7,7 +7,6 @@ from typing import Annotated, NewType
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.stability import stable_enum
 from gossipchat.base.types import AuthorKey
 
 PersonId = NewType("PersonId", str)
@@ -28,7 +27,6 @@ CheckedAccountId = Annotated[AccountId, Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
 _ID_DOMAIN = b"gossipchat person 1\0"
 
 
-@stable_enum(may_grow=True)
 class PersonKind(StrEnum):
     """How a person is connected to the cluster."""
 
@@ -41,7 +39,6 @@ class PersonKind(StrEnum):
     name cannot be used as a nick."""
 
 
-@stable_enum(may_grow=False)
 class Role(StrEnum):
     """A person's role in a team."""
 

@@ -22,13 +22,15 @@ command starts a node, or controls a running one through its [API socket](api.md
 
 ## Conventions
 
+- A command is [provisional](stability.md#what-is-provisional) unless this page says
+  that it is stable.
 - `--data DIR` chooses the node by its data directory. The default is `$GOSSIPCHAT_DATA`
   if that is set, then `$XDG_DATA_HOME/gossipchat`, then `~/.local/share/gossipchat`.
   macOS and Windows use [their own locations][locations] instead of the last two.
   The option can come before or after the command's name.
 - `--json` prints one JSON object per line, as soon as it is available. If a command
-  below names a result, the fields that its description lists are
-  [stable](stability.md). Ignore all other fields, which any release may change.
+  below names a result, rely only on the fields that its description lists. Any release
+  may change the others.
   Without `--json`, only the first 20 lines of a message are shown.
 - With `--follow`, a command waits up to five minutes for a stopped node to restart, and
   then continues.
@@ -86,8 +88,8 @@ def _command(entry: CatalogEntry) -> Iterator[str]:
     yield _markdown(cleandoc(command.help or ""))
     for alias in entry.aliases:
         yield f"`gossipchat {alias}` is an alias."
-    if not entry.is_stable:
-        yield "This command is not [stable](stability.md)."
+    if entry.is_stable:
+        yield "This command is [stable](stability.md)."
     if entry.prints is not None:
         name = entry.prints.__name__
         yield f"The result for `--json` is [{name}](requests.md#{name.lower()})."

@@ -1,4 +1,4 @@
-"""Generate the reference of the API's stable requests and results."""
+"""Generate the reference of the API's stable and provisional requests and results."""
 
 import re
 import textwrap
@@ -11,22 +11,25 @@ import msgspec
 from msgspec import inspect
 
 from gossipchat.api import schema
-from gossipchat.base.stability import may_grow
+from gossipchat.base.stability import is_stable, may_grow, stable_fields
 from tools.generate.docstrings import attribute_docstrings
 from tools.generate.stable_api import (
     NamedType,
+    Scope,
     describe_field,
     json_fields,
-    stable_requests,
-    stable_results,
+    requests_in,
+    results_in,
 )
 
 INTRODUCTION = """\
 # Requests and results
 
-These are the [stable](stability.md) requests of the [client API](api.md), by the value
-of their `do` field, and the results that they and the commands' `--json` return. A node
-has further requests and fields for our own clients, which any release may change.
+These are the requests of the [client API](api.md), by the value of their `do` field,
+and the results that they and the commands' `--json` return. They are
+[stable](stability.md), except for the requests, types and fields that are marked as
+*provisional*. A node has further requests and fields for our own clients, which any
+release may change.
 
 - A request can leave out a field that is optional or has a default, or set it to null.
   A result leaves out such a field if it is null or has its default.
@@ -40,16 +43,21 @@ has further requests and fields for our own clients, which any release may chang
 """
 
 
+PROVISIONAL = "*[Provisional](stability.md#what-is-provisional).*"
+
+
 def render_requests_page() -> str:
     """Render the page as Markdown."""
     blocks = [INTRODUCTION.rstrip()]
-    for module, group in groupby(stable_requests(), key=lambda each: each.__module__):
+    requests = requests_in(Scope.DOCUMENTED)
+    for module, group in groupby(requests, key=lambda each: each.__module__):
         blocks.append(f"## {module.rpartition('.')[2].capitalize()}")
         for request in group:
             blocks += _request(request)
     blocks.append("## Types")
-    for result in stable_results():
-        blocks += _named_type(result)
+    stable_results = results_in(Scope.STABLE)
+    for result in results_in(Scope.DOCUMENTED):
+        blocks += _named_type(result, is_promised=result in stable_results)
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 
@@ -58,31 +66,39 @@ def _request(request: type[schema.Request]) -> Iterator[str]:
     if issubclass(request, schema.StreamRequest):
         result = f"a stream of {result}"
     yield f"### `{request.wire_name()}`"
+    if not is_stable(request):
+        yield PROVISIONAL
     yield from _paragraphs(request)
     yield f"The result is {result}."
-    yield _fields(request)
+    yield _fields(request, is_promised=is_stable(request))
 
 
-def _named_type(cls: NamedType) -> Iterator[str]:
+def _named_type(cls: NamedType, *, is_promised: bool) -> Iterator[str]:
     yield f"### {cls.__name__}"
+    if not is_promised:
+        yield PROVISIONAL
     yield from _paragraphs(cls)
     if not issubclass(cls, Enum):
-        yield _fields(cls)
+        yield _fields(cls, is_promised=is_promised)
         return
     docstrings = attribute_docstrings(cls)
-    yield f"A 1.x release {'may add' if may_grow(cls) else 'never adds'} values."
+    if is_promised:
+        yield f"A 1.x release {'may add' if may_grow(cls) else 'never adds'} values."
     yield "\n".join(
         _item(f"`{member.value}`", docstrings.get(member.name)) for member in cls
     )
 
 
-def _fields(struct: type[msgspec.Struct]) -> str:
+def _fields(struct: type[msgspec.Struct], *, is_promised: bool) -> str:
     docstrings = attribute_docstrings(struct)
+    stable = stable_fields(struct)
     items = []
-    for field in json_fields(struct):
+    for field in json_fields(struct, Scope.DOCUMENTED):
         details = describe_field(struct, field, _link)
         if (limit := _upper_limit(field.type)) is not None:
             details += f", at most {limit}"
+        if is_promised and field.name not in stable:
+            details += ", *provisional*"
         label = f"`{field.encode_name}` ({details})"
         items.append(_item(label, docstrings.get(field.name)))
     return "\n".join(items)

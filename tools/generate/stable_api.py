@@ -1,8 +1,8 @@
-"""Find the API's stable requests and results, and describe their form in JSON."""
+"""Find the API's public requests and results, and describe their form in JSON."""
 
 import json
 from collections.abc import Callable, Iterator
-from enum import Enum
+from enum import Enum, auto
 from functools import cache
 
 import msgspec
@@ -11,7 +11,12 @@ from msgspec import inspect
 from gossipchat.api import schema
 from gossipchat.apps.cli.commands import load_commands
 from gossipchat.apps.cli.group import CATALOG, CatalogEntry
-from gossipchat.base.stability import is_stable, stable_fields
+from gossipchat.base.stability import (
+    documented_fields,
+    is_documented,
+    is_stable,
+    stable_fields,
+)
 
 NamedType = type[msgspec.Struct] | type[Enum]
 
@@ -25,26 +30,35 @@ SCALARS = {
 }
 
 
-def stable_requests() -> list[type[schema.Request]]:
-    """Return the stable requests, sorted by module and then by name."""
-    requests = filter(is_stable, schema.REQUESTS.values())
+class Scope(Enum):
+    """Which marked declarations a function returns."""
+
+    STABLE = auto()
+    DOCUMENTED = auto()
+    """The stable and the provisional ones."""
+
+
+def requests_in(scope: Scope) -> list[type[schema.Request]]:
+    """Return the requests, sorted by module and then by name."""
+    is_included = is_stable if scope is Scope.STABLE else is_documented
+    requests = filter(is_included, schema.REQUESTS.values())
     return sorted(requests, key=lambda each: (each.__module__, each.wire_name()))
 
 
-def stable_commands() -> list[CatalogEntry]:
-    """Return the stable commands, sorted by name."""
+def commands_in(scope: Scope) -> list[CatalogEntry]:
+    """Return the commands, sorted by name."""
     load_commands()
-    commands = [entry for entry in CATALOG if entry.is_stable]
+    commands = [each for each in CATALOG if each.is_stable or scope is Scope.DOCUMENTED]
     return sorted(commands, key=lambda entry: entry.path)
 
 
-def stable_results(*, with_commands: bool = True) -> list[NamedType]:
-    """Return the types that stable requests and commands lead to, sorted by name."""
+def results_in(scope: Scope, *, with_commands: bool = True) -> list[NamedType]:
+    """Return the types that the requests and commands lead to, sorted by name."""
     unvisited: list[NamedType] = [schema.Greeting]
     if with_commands:
-        unvisited += [entry.prints for entry in stable_commands() if entry.prints]
-    for request in stable_requests():
-        unvisited += [request.result_type(), *_types_of_fields(request)]
+        unvisited += [entry.prints for entry in commands_in(scope) if entry.prints]
+    for request in requests_in(scope):
+        unvisited += [request.result_type(), *_types_of_fields(request, scope)]
     found: dict[str, NamedType] = {}
     while unvisited:
         cls = unvisited.pop()
@@ -53,16 +67,17 @@ def stable_results(*, with_commands: bool = True) -> list[NamedType]:
             continue
         found[cls.__name__] = cls
         if issubclass(cls, msgspec.Struct):
-            unvisited += _types_of_fields(cls)
+            unvisited += _types_of_fields(cls, scope)
     return [found[name] for name in sorted(found)]
 
 
 @cache
-def json_fields(struct: type[msgspec.Struct]) -> list[inspect.Field]:
-    """Return a struct's stable fields."""
+def json_fields(struct: type[msgspec.Struct], scope: Scope) -> list[inspect.Field]:
+    """Return a struct's fields."""
     info = inspect.type_info(struct)
     assert isinstance(info, inspect.StructType)
-    marked = stable_fields(struct)
+    find_marked = stable_fields if scope is Scope.STABLE else documented_fields
+    marked = find_marked(struct)
     return [field for field in info.fields if field.name in marked]
 
 
@@ -95,8 +110,8 @@ def _describe_type(info: inspect.Type, name_of: Callable[[NamedType], str]) -> s
     return SCALARS[type(info)]
 
 
-def _types_of_fields(struct: type[msgspec.Struct]) -> Iterator[NamedType]:
-    for field in json_fields(struct):
+def _types_of_fields(struct: type[msgspec.Struct], scope: Scope) -> Iterator[NamedType]:
+    for field in json_fields(struct, scope):
         yield from _named_types_in(field.type)
 
 

@@ -45,11 +45,12 @@ from gossipchat.member.config.settings import TABLES, table_config
 from gossipchat.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
 from gossipchat.tap import COMMAND_LINE_OPTIONS
 from tools.generate.stable_api import (
+    Scope,
+    commands_in,
     describe_field,
     json_fields,
-    stable_commands,
-    stable_requests,
-    stable_results,
+    requests_in,
+    results_in,
 )
 from tools.generate.stable_python import enumeration_lines, python_lines
 
@@ -126,7 +127,7 @@ def _api_lines() -> Iterator[str]:
     yield "api errors: 1.x may add kinds"
     for kind in sorted(ERROR_KINDS.keys() - INTERNAL_ERROR_KINDS):
         yield f"api error {kind}: {ERROR_KINDS[kind].__name__}"
-    for request in sorted(stable_requests(), key=lambda each: each.wire_name()):
+    for request in sorted(requests_in(Scope.STABLE), key=lambda each: each.wire_name()):
         name = request.wire_name()
         result = request.result_type().__name__
         if issubclass(request, schema.StreamRequest):
@@ -140,8 +141,8 @@ def _api_lines() -> Iterator[str]:
 
 def _result_lines() -> Iterator[str]:
     # A Python program never gets the types that only a command prints.
-    returned = stable_results(with_commands=False)
-    for cls in stable_results():
+    returned = results_in(Scope.STABLE, with_commands=False)
+    for cls in results_in(Scope.STABLE):
         name = cls.__name__
         if issubclass(cls, Enum):
             yield from enumeration_lines(
@@ -154,7 +155,8 @@ def _result_lines() -> Iterator[str]:
 
 
 def _field_lines(label: str, struct: type[Struct]) -> Iterator[str]:
-    for field in sorted(json_fields(struct), key=lambda each: each.encode_name):
+    stable = json_fields(struct, Scope.STABLE)
+    for field in sorted(stable, key=lambda each: each.encode_name):
         description = describe_field(struct, field, lambda cls: cls.__name__)
         if field.name != field.encode_name:
             description += f", in Python {field.name}"
@@ -165,7 +167,7 @@ def _command_lines() -> Iterator[str]:
     for name, status in vars(cli).items():
         if name.startswith("EXIT_"):
             yield f"exit status {status}: {name.removeprefix('EXIT_').lower()}"
-    for entry in stable_commands():
+    for entry in commands_in(Scope.STABLE):
         label = f"command {entry.path}"
         parameters = entry.command.params
         required = [

@@ -13,7 +13,7 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.api.requests.messages import WriteRequest
-from gossipchat.base.stability import Stable, stable
+from gossipchat.base.stability import Provisional, provisional
 from gossipchat.chat.model.conversation import NotifyLevel
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.team.person import PersonId
@@ -22,15 +22,15 @@ from gossipchat.team.person import PersonId
 class RoomInfo(Result, frozen=True, kw_only=True):
     """A room in the directory of rooms."""
 
-    room: Stable[str]
+    room: Provisional[str]
     """The room's name, which is also its conversation ID."""
-    kind: Stable[ConversationKind]
+    kind: Provisional[ConversationKind]
     users: int
     """The number of members."""
-    topic: Stable[str]
+    topic: Provisional[str]
     last: IsoTime | None
     """The time of the room's latest message, if it has any."""
-    is_archived: Stable[bool] = False
+    is_archived: Provisional[bool] = False
 
 
 class Rank(StrEnum):
@@ -97,9 +97,9 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
 class RoomDetails(Result, frozen=True, kw_only=True):
     """One room with its complete topic."""
 
-    room: Stable[str]
-    topic: Stable[str]
-    is_archived: Stable[bool] = False
+    room: Provisional[str]
+    topic: Provisional[str]
+    is_archived: Provisional[bool] = False
     is_restricted: bool = False
     """Whether only the team's admins may post."""
     has_left: bool = False
@@ -138,7 +138,7 @@ class ConversationsRequest(
     follow: bool = False
 
 
-@stable
+@provisional
 class JoinRequest(
     SingleRequest[ConversationInfo], frozen=True, kw_only=True, tag="join"
 ):
@@ -150,7 +150,7 @@ class JoinRequest(
 
     access = Access.SIGNED_IN
 
-    room: Stable[ConversationRef]
+    room: Provisional[ConversationRef]
     accept: bool = True
     """If false, a room is only opened for reading, and you do not become a member."""
 
@@ -194,13 +194,13 @@ class UnmuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="unm
     room: ConversationRef
 
 
-@stable
+@provisional
 class RoomsRequest(StreamRequest[RoomInfo], frozen=True, kw_only=True, tag="rooms"):
     """List the public rooms and your private rooms."""
 
     access = Access.SIGNED_IN
 
-    archived: Stable[bool] = False
+    archived: Provisional[bool] = False
     """Whether to include archived rooms."""
 
 
@@ -212,7 +212,7 @@ class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="ro
     room: ConversationRef
 
 
-@stable
+@provisional
 class CreateRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="create_room"
 ):
@@ -220,10 +220,10 @@ class CreateRoomRequest(
 
     access = Access.SIGNED_IN
 
-    room: Stable[str]
-    private: Stable[bool] = False
+    room: Provisional[str]
+    private: Provisional[bool] = False
     """Whether only the people who are invited can read the room."""
-    topic: Stable[str | None] = None
+    topic: Provisional[str | None] = None
 
 
 class ContinueRoomRequest(
@@ -240,7 +240,7 @@ class ContinueRoomRequest(
     room: ConversationRef
 
 
-@stable
+@provisional
 class LeaveRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="leave_room"
 ):
@@ -248,8 +248,8 @@ class LeaveRoomRequest(
 
     access = Access.SIGNED_IN
 
-    room: Stable[ConversationRef]
-    out_of_date: Stable[bool] = False
+    room: Provisional[ConversationRef]
+    out_of_date: Provisional[bool] = False
     """Whether to leave although this node may lack messages from your other devices,
     which are then discarded. Without it, the error is ``confirmation_needed``."""
 

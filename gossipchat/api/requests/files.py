@@ -12,7 +12,7 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.base.stability import Stable, stable
+from gossipchat.base.stability import Provisional, provisional
 from gossipchat.chat.model.file_status import FileStatusInfo
 
 UploadId = str
@@ -22,10 +22,10 @@ UploadId = str
 class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
     """The file that is attached to a message."""
 
-    name: Stable[str]
+    name: Provisional[str]
     """The sender's name for the file. Never use it as a path without checking it."""
-    size: Stable[int]
-    media_type: Stable[str]
+    size: Provisional[int]
+    media_type: Provisional[str]
     """The type that the sender claims."""
     status: FileStatusInfo
     width: int = 0
@@ -41,7 +41,7 @@ class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
 class UploadStarted(Result, frozen=True, kw_only=True):
     """An upload that is ready for its content."""
 
-    upload: Stable[UploadId]
+    upload: Provisional[UploadId]
 
 
 class FileSent(Result, frozen=True, kw_only=True):
@@ -49,8 +49,8 @@ class FileSent(Result, frozen=True, kw_only=True):
     The result of sending a file. The file and its message are on this node's disk.
     """
 
-    id: Stable[MessageId]
-    warning: Stable[str] = ""
+    id: Provisional[MessageId]
+    warning: Provisional[str] = ""
     """A warning for the sender, for example that a video's metadata has its
     location."""
 
@@ -58,10 +58,10 @@ class FileSent(Result, frozen=True, kw_only=True):
 class FileData(Result, frozen=True, kw_only=True):
     """A piece of a file. On the wire, its raw bytes follow a line of JSON."""
 
-    data: Stable[bytes]
+    data: Provisional[bytes]
 
 
-@stable
+@provisional
 class UploadRequest(
     SingleRequest[UploadStarted], frozen=True, kw_only=True, tag="upload"
 ):
@@ -78,14 +78,14 @@ class UploadRequest(
 
     access = Access.SIGNED_IN
 
-    room: Stable[ConversationRef]
-    name: Stable[str]
-    size: Stable[Number]
-    original: Stable[bool] = False
+    room: Provisional[ConversationRef]
+    name: Provisional[str]
+    size: Provisional[Number]
+    original: Provisional[bool] = False
     """Whether to send an image unchanged, including metadata such as its location."""
 
 
-@stable
+@provisional
 class UploadDataRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="upload_data"
 ):
@@ -101,10 +101,10 @@ class UploadDataRequest(
     # The content is raw bytes, for which browsers use ``PUT /uploads/ID``.
     access = Access.LOCAL
 
-    upload: Stable[UploadId]
+    upload: Provisional[UploadId]
 
 
-@stable
+@provisional
 class SendFileRequest(
     SingleRequest[FileSent], frozen=True, kw_only=True, tag="send_file"
 ):
@@ -117,13 +117,13 @@ class SendFileRequest(
 
     access = Access.SIGNED_IN
 
-    upload: Stable[UploadId]
-    text: Stable[str] = ""
+    upload: Provisional[UploadId]
+    text: Provisional[str] = ""
     """The caption."""
-    reply_to: Stable[MessageId | None] = None
-    thread: Stable[MessageId | None] = None
+    reply_to: Provisional[MessageId | None] = None
+    thread: Provisional[MessageId | None] = None
     """The thread to send the file to."""
-    token: Stable[str | None] = None
+    token: Provisional[str | None] = None
     """An idempotency token of at most 64 characters, such as the SHA-256 of the ID that
     a bot answers. A retry with the same token returns the first message."""
 
@@ -138,7 +138,7 @@ class CancelUploadRequest(
     upload: UploadId
 
 
-@stable
+@provisional
 class DownloadRequest(
     StreamRequest[FileData], frozen=True, kw_only=True, tag="download"
 ):
@@ -152,7 +152,7 @@ class DownloadRequest(
     # The content is raw bytes, for which browsers use HTTP.
     access = Access.LOCAL
 
-    target: Stable[MessageId]
+    target: Provisional[MessageId]
 
 
 class FetchFileRequest(

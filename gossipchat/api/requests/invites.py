@@ -17,7 +17,7 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.base.stability import Stable
+from gossipchat.base.stability import Provisional
 
 DEFAULT_INVITE_SECONDS = 24 * 60 * 60
 MAX_INVITE_SECONDS = 30 * 24 * 60 * 60
@@ -35,9 +35,9 @@ class InviteInfo(Result, frozen=True, kw_only=True):
 class InviteCode(Result, frozen=True, kw_only=True):
     """A new invite. Its code is secret, and cannot be requested again."""
 
-    id: Stable[str]
-    code: Stable[str]
-    expires: Stable[IsoTime]
+    id: Provisional[str]
+    code: Provisional[str]
+    expires: Provisional[IsoTime]
     qr: tuple[str, ...]
     """The code as a QR code without a margin: one string per row, with ``1`` for a dark
     module and ``0`` for a light one."""

@@ -21,7 +21,7 @@ from gossipchat.api.requests.base import (
     TimeZone,
 )
 from gossipchat.api.requests.files import AttachmentInfo
-from gossipchat.base.stability import Stable, stable, stable_enum
+from gossipchat.base.stability import Provisional, Stable, provisional, stable
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.replies import ParentState
@@ -44,16 +44,16 @@ class Sent(Result, omit_defaults=True, frozen=True, kw_only=True):
     epoch: str
     """A decimal number. It is a string because a JSON number cannot hold 64 bits."""
     seq: int
-    warning: Stable[str] = ""
+    warning: Provisional[str] = ""
     """A clause that can follow "Sent, but", such as that a mention notified nobody."""
 
 
 class ReactionInfo(Result, frozen=True, kw_only=True):
     """The people who have reacted to a message with one emoji."""
 
-    emoji: Stable[str]
-    people: Stable[tuple[PersonId, ...]]
-    nicks: Stable[tuple[str, ...]]
+    emoji: Provisional[str]
+    people: Provisional[tuple[PersonId, ...]]
+    nicks: Provisional[tuple[str, ...]]
     is_own: bool
     """Whether the reader is one of the people who reacted with this emoji."""
 
@@ -108,7 +108,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     id: Stable[MessageId]
     n: Stable[int]
     """The arrival number on this node, which the ``since`` of ``tail`` refers to."""
-    conversation: Stable[ConversationId]
+    conversation: Provisional[ConversationId]
     room: Stable[str]
     """The reader's name for the conversation, such as ``#lobby`` or ``@bert``."""
     sender: Stable[PersonId]
@@ -120,21 +120,21 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """The latest text as it was typed. It is empty if the message has been deleted."""
     time: Stable[IsoTime]
     """The time at which the message was sent, according to its sender's clock."""
-    arrived: Stable[IsoTime]
+    arrived: Provisional[IsoTime]
     """The time at which this node received the message."""
-    sort_key: Stable[str]
+    sort_key: Provisional[str]
     """Comparing these strings gives the order that all nodes agree on."""
     spans: Spans = ()
     """The parsed text, which is what a client displays."""
-    attachment: Stable[AttachmentInfo | None] = None
+    attachment: Provisional[AttachmentInfo | None] = None
     """The message's file. The text is then its caption, and may be empty."""
-    name: Stable[str] = ""
+    name: Provisional[str] = ""
     """The sender's display name."""
     summary: str = ""
     """For a change to a room's topic or rules, a sentence to show instead of the sender
     and the text, such as "anna invited bert". In ``export`` and ``partition_messages``,
     an edit, a reaction or a deletion has one too."""
-    is_alert: Stable[bool] = False
+    is_alert: Provisional[bool] = False
     """Whether the message came in through a webhook."""
     is_delayed: Stable[bool] = False
     """Whether the message was held up, as by a partition or on its sender's phone. An
@@ -142,9 +142,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     written: IsoTime | None = None
     """The time at which the message was written, if its sender's phone or browser could
     not send it for over ten seconds."""
-    is_own: Stable[bool] = False
+    is_own: Provisional[bool] = False
     """Whether the sender is the person or bot that the connection acts as."""
-    is_mention: Stable[bool] = False
+    is_mention: Provisional[bool] = False
     """Whether the message mentions or answers the reader, or is direct."""
     is_unread: bool = False
     """Whether the reader has yet to read it. Only ``mentions``, ``unread`` and
@@ -157,19 +157,19 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     is_new_holder: bool = False
     """Whether the sender's nick used to be someone else's, and the reader has not yet
     confirmed that with ``verify``."""
-    edited: Stable[bool] = False
-    redacted: Stable[bool] = False
+    edited: Provisional[bool] = False
+    redacted: Provisional[bool] = False
     """Whether the message was deleted by its sender, hidden by an admin, or
     invalidated by its sender's removal."""
     hidden_by: str = ""
     """The current nick of the admin who hid the message, if it is hidden."""
     pinned_by: str = ""
     """The current nick of the person who pinned the message, if it is pinned."""
-    reactions: Stable[tuple[ReactionInfo, ...]] = ()
+    reactions: Provisional[tuple[ReactionInfo, ...]] = ()
     changes: tuple[ChangeInfo, ...] = ()
     """The latest edit or the deletion, and the pin and reactions that were delayed. The
     message's own times do not apply to them."""
-    reply_to: Stable[MessageId | None] = None
+    reply_to: Provisional[MessageId | None] = None
     """The message that this one answers."""
     quote: QuoteInfo | None = None
     """The current state of the message that this one answers, for display as a quote.
@@ -178,7 +178,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """In ``tail``, the value that replies to this message should now show as their
     ``quote``. It is set if the message has changed. With ``follow``, it is also set if
     a reply may have arrived before the message."""
-    thread: Stable[MessageId | None] = None
+    thread: Provisional[MessageId | None] = None
     """The first message of the thread that this one is in. That message itself has no
     ``thread``."""
     replies: RepliesInfo | None = None
@@ -186,9 +186,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     thread_replies: RepliesInfo | None = None
     """In ``tail`` with ``follow``, the current state of this message's thread, which
     becomes the ``replies`` of its first message."""
-    target: Stable[MessageId | None] = None
+    target: Provisional[MessageId | None] = None
     """The message that an edit, a reaction, a pin or a deletion applies to."""
-    updated: Stable[Message | None] = None
+    updated: Provisional[Message | None] = None
     """In ``tail``, the current state of the message that an edit, a reaction or a
     deletion has changed. It is None if that message has not arrived."""
     claimed_time: str | None = None
@@ -224,7 +224,6 @@ class ThreadInfo(Result, frozen=True, kw_only=True):
     """Whether the person gets an unread count for the thread."""
 
 
-@stable_enum(may_grow=True)
 class DeliveryState(StrEnum):
     """How far a message has got."""
 
@@ -251,14 +250,14 @@ class ReceiptInfo(Result, frozen=True, kw_only=True):
     # Such messages have IDs that differ only in the last number. Our clients show this
     # receipt for one of them too, if it is complete or lists more members than its own.
 
-    id: Stable[MessageId]
+    id: Provisional[MessageId]
     conversation: ConversationId
-    state: Stable[DeliveryState]
-    is_complete: Stable[bool]
+    state: Provisional[DeliveryState]
+    is_complete: Provisional[bool]
     """Whether there is nothing left to wait for."""
     text: str
     """The state in words, such as "Delivered to 7 of 9 devices"."""
-    have: Stable[tuple[str, ...]]
+    have: Provisional[tuple[str, ...]]
     """The names of the members that have stored the message."""
     waiting: tuple[str, ...] = ()
     """The IDs of the other counted nodes."""
@@ -305,17 +304,17 @@ class SayRequest(TextRequest, frozen=True, kw_only=True, tag="say"):
     """Send a message. The text is never interpreted as a slash command."""
 
 
-@stable
+@provisional
 class MeRequest(TextRequest, frozen=True, kw_only=True, tag="me"):
     """Send an action, like IRC's ``/me``."""
 
 
-@stable
+@provisional
 class NoticeRequest(TextRequest, frozen=True, kw_only=True, tag="notice"):
     """Send an automated message that expects no answer."""
 
 
-@stable
+@provisional
 class TopicRequest(TextRequest, frozen=True, kw_only=True, tag="topic"):
     """Set a room's topic, or remove it if the text is empty."""
 
@@ -326,40 +325,40 @@ class ReplyRequest(WriteRequest, frozen=True, kw_only=True, tag="reply"):
 
     target: Stable[MessageId]
     text: Stable[str]
-    thread: Stable[bool] = False
+    thread: Provisional[bool] = False
     """Whether to reply in the message's thread instead of the timeline. A reply to a
     message in a thread is always in that thread."""
 
 
-@stable
+@provisional
 class EditRequest(WriteRequest, frozen=True, kw_only=True, tag="edit"):
     """Replace the text of one of your messages."""
 
-    target: Stable[MessageId]
-    text: Stable[str]
+    target: Provisional[MessageId]
+    text: Provisional[str]
 
 
-@stable
+@provisional
 class ReactRequest(WriteRequest, frozen=True, kw_only=True, tag="react"):
     """React to a message with the emoji in ``text``."""
 
-    target: Stable[MessageId]
-    text: Stable[str]
+    target: Provisional[MessageId]
+    text: Provisional[str]
 
 
-@stable
+@provisional
 class UnreactRequest(WriteRequest, frozen=True, kw_only=True, tag="unreact"):
     """Withdraw your reaction to a message. ``text`` is the emoji."""
 
-    target: Stable[MessageId]
-    text: Stable[str]
+    target: Provisional[MessageId]
+    text: Provisional[str]
 
 
-@stable
+@provisional
 class RedactRequest(WriteRequest, frozen=True, kw_only=True, tag="redact"):
     """Delete one of your messages, which erases it on every node."""
 
-    target: Stable[MessageId]
+    target: Provisional[MessageId]
 
 
 class HideRequest(WriteRequest, frozen=True, kw_only=True, tag="hide"):
@@ -424,7 +423,7 @@ class PinsRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="pins")
     room: ConversationRef
 
 
-@stable
+@provisional
 class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="message"):
     """
     Return one message, such as the one that a link leads to.
@@ -434,7 +433,7 @@ class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="mes
 
     access = Access.SIGNED_IN
 
-    target: Stable[MessageId]
+    target: Provisional[MessageId]
 
 
 @stable
@@ -473,7 +472,7 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     """Whether to continue with new messages until the stream is stopped."""
 
 
-@stable
+@provisional
 class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="history"):
     """
     Stream a page of messages, oldest first, in the order that all nodes agree on.
@@ -485,20 +484,20 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
 
     access = Access.SIGNED_IN
 
-    room: Stable[ConversationRef | None] = None
+    room: Provisional[ConversationRef | None] = None
     """The conversation. It is required unless ``thread`` is set."""
-    thread: Stable[MessageId | None] = None
+    thread: Provisional[MessageId | None] = None
     """Read the thread that this message starts or is in, instead of the timeline. The
     thread begins with its first message, if that is available."""
-    before: Stable[str | None] = None
-    after: Stable[str | None] = None
-    oldest: Stable[bool] = False
-    limit: Stable[PageLimit] = 50
-    all: Stable[bool] = False
+    before: Provisional[str | None] = None
+    after: Provisional[str | None] = None
+    oldest: Provisional[bool] = False
+    limit: Provisional[PageLimit] = 50
+    all: Provisional[bool] = False
     """Whether to add thread replies, rule changes, edits, reactions and deletions."""
 
 
-@stable
+@provisional
 class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="search"):
     """
     Search for messages, and stream the most recent matches, oldest first.
@@ -510,13 +509,13 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
 
     access = Access.SIGNED_IN
 
-    time_zone: Stable[TimeZone | None] = None
+    time_zone: Provisional[TimeZone | None] = None
     """The zone of the dates in the search. The default is the reader's."""
-    words: Stable[str]
+    words: Provisional[str]
     """Prefixes of words, and optionally ``from:NICK``, ``in:ROOM``, ``after:DATE``,
     ``before:DATE`` and ``on:DATE``. A link to a message finds that message."""
-    room: Stable[ConversationRef | None] = None
-    limit: Stable[PageLimit] = 50
+    room: Provisional[ConversationRef | None] = None
+    limit: Provisional[PageLimit] = 50
 
 
 class MentionsRequest(
@@ -620,7 +619,7 @@ class WatchTypingRequest(
     access = Access.SIGNED_IN
 
 
-@stable
+@provisional
 class ReceiptRequest(
     SingleRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipt"
 ):
@@ -628,7 +627,7 @@ class ReceiptRequest(
 
     access = Access.SIGNED_IN
 
-    target: Stable[MessageId]
+    target: Provisional[MessageId]
 
 
 class ReceiptsRequest(

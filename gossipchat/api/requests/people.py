@@ -12,7 +12,7 @@ from gossipchat.api.requests.base import (
     StreamRequest,
     TimeZone,
 )
-from gossipchat.base.stability import Stable, stable
+from gossipchat.base.stability import Provisional, provisional
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.team.person import PersonId, PersonKind, Role
@@ -55,40 +55,40 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
 class PersonInfo(Result, frozen=True, kw_only=True):
     """A person and their presence."""
 
-    id: Stable[PersonId]
+    id: Provisional[PersonId]
     """The only field that is permanent."""
-    nick: Stable[str]
+    nick: Provisional[str]
     """The name to show and to type. It has a suffix if someone else has the same
     handle."""
     handle: str
-    name: Stable[str] = ""
+    name: Provisional[str] = ""
     """The display name."""
-    kind: Stable[PersonKind] = PersonKind.OWNER
-    role: Stable[Role | None] = None
+    kind: Provisional[PersonKind] = PersonKind.OWNER
+    role: Provisional[Role | None] = None
     """The person's role, or None if they are not on a team's roster."""
-    conversation: Stable[ConversationId]
+    conversation: Provisional[ConversationId]
     """The reader's direct conversation with the person."""
     devices: tuple[DeviceInfo, ...] = ()
     host: str | None = None
     """If the person signs in to someone else's node, the nick of whoever runs it, or
     ``the server NAME``. The host can read, write and delete as the person."""
-    is_self: Stable[bool] = False
+    is_self: Provisional[bool] = False
     is_muted: bool = False
     do_not_disturb: DoNotDisturbInfo | None = None
     """Only the person themselves gets this."""
-    is_removed: Stable[bool] = False
+    is_removed: Provisional[bool] = False
     has_changed_key: bool = False
     """Whether direct messages are blocked until ``verify`` accepts the new key."""
     is_new_holder: bool = False
     """Whether their nick used to be someone else's, which ``verify`` confirms."""
-    online: Stable[bool] = False
+    online: Provisional[bool] = False
     reachable: bool = False
     """Whether the person is online, and their node can be reached."""
     node: str | None = None
     """The name of the node on which the person is online."""
     rooms: tuple[str, ...] = ()
     """The public rooms that the person is in. Only ``people`` lists them."""
-    away: Stable[str | None] = None
+    away: Provisional[str | None] = None
     since: IsoTime | None = None
 
     @property
@@ -225,20 +225,20 @@ class IrcSettingsInfo(Result, frozen=True, kw_only=True):
     """The settings as lines of text, with the commands for WeeChat and Irssi."""
 
 
-@stable
+@provisional
 class PeopleRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="people"):
     """List the people, and optionally follow changes."""
 
     access = Access.SIGNED_IN
 
-    online: Stable[bool] = False
+    online: Provisional[bool] = False
     """Whether to list only the people who are online."""
     rooms: bool = True
     """Whether to list each person's public rooms."""
-    follow: Stable[bool] = False
+    follow: Provisional[bool] = False
 
 
-@stable
+@provisional
 class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="login"):
     """
     Appear online until the connection closes.
@@ -248,7 +248,7 @@ class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="lo
 
     access = Access.SIGNED_IN
 
-    nick: Stable[str | None] = None
+    nick: Provisional[str | None] = None
     """The handle of a bot to act as from now on. Only the local socket accepts this."""
     time_zone: TimeZone | None = None
     """The client's IANA time zone, for dates in searches and for new quiet hours."""

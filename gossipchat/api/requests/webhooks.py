@@ -8,18 +8,18 @@ from gossipchat.api.requests.base import (
     Result,
     SingleRequest,
 )
-from gossipchat.base.stability import Stable
+from gossipchat.base.stability import Provisional
 
 
 class WebhookInfo(Result, frozen=True, kw_only=True):
     """A webhook. Its URL is not stored, so it cannot be listed."""
 
-    id: Stable[str]
-    room: Stable[str | None]
+    id: Provisional[str]
+    room: Provisional[str | None]
     """The name of its room, or None if that is a private room that you are not in."""
-    nick: Stable[str]
+    nick: Provisional[str]
     """The bot that it posts as."""
-    node: Stable[str]
+    node: Provisional[str]
     """The name of the node or server that receives its requests."""
     created: IsoTime | None = None
     """None if its node has lost the webhook, and knows only that it existed."""
@@ -42,8 +42,8 @@ class WebhookListing(Result, frozen=True, kw_only=True):
 class NewWebhook(Result, frozen=True, kw_only=True):
     """A webhook that has just been added."""
 
-    id: Stable[str]
-    url: Stable[str]
+    id: Provisional[str]
+    url: Provisional[str]
     """The secret URL, which is never shown again."""
     text: str
     """A few sentences that say what to do with the URL."""

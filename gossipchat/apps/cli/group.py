@@ -40,7 +40,7 @@ class CatalogEntry(Struct, frozen=True, kw_only=True):
     aliases: tuple[str, ...]
     """Other names that work directly after ``gossipchat``, but are not in its help."""
     prints: type[Result] | None
-    """The result whose stable fields ``--json`` promises, if it promises any."""
+    """The documented result that ``--json`` prints, if there is one."""
     is_stable: bool
     """Whether 1.x keeps the command, with its arguments and visible options."""
 
@@ -58,14 +58,23 @@ class CommandGroup(click.Group):
         name: The group's name.
         summary: The group's help text.
         default: The subcommand that runs if none is given, or None to require one.
+        is_expanded: Whether ``gossipchat --help``, which must fit on a screen, names
+            the subcommands.
     """
 
     def __init__(
-        self, section: Section, name: str, summary: str, *, default: str | None = None
+        self,
+        section: Section,
+        name: str,
+        summary: str,
+        *,
+        default: str | None = None,
+        is_expanded: bool = True,
     ) -> None:
         super().__init__(name, help=summary)
         self.section = section
         self.default = default
+        self.is_expanded = is_expanded
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert the default subcommand if the arguments do not start with one."""
@@ -145,7 +154,7 @@ def command(
     example: str,
     aliases: Sequence[str] = (),
     prints: type[Result] | None = None,
-    is_stable: bool = True,
+    is_stable: bool = False,
     **settings: Any,
 ) -> _Decorator:
     """
@@ -156,8 +165,8 @@ def command(
         name: The command's name, if it differs from the function's.
         example: A complete command line. A test checks that it parses.
         aliases: Other names that work directly after ``gossipchat``.
-        prints: The result whose stable fields ``--json`` promises.
-        is_stable: Whether 1.x keeps the command.
+        prints: The documented result that ``--json`` prints.
+        is_stable: Whether 1.x keeps the command. If not, it is provisional.
         settings: Further arguments for ``click.command``.
     """
 
@@ -213,11 +222,13 @@ def _insert_after_name(option: list[str], args: list[str]) -> list[str]:
 
 
 def _first_words(section: Section) -> str:
-    """Name a section's top-level commands, with stable subcommands in parentheses."""
+    """Name a section's top-level commands, with subcommands in parentheses."""
     subcommands: dict[str, list[str]] = {}
     for entry in commands_in(section):
         first, *rest = entry.path.split()
-        subcommands.setdefault(first, []).extend(rest if entry.is_stable else ())
+        group = gossipchat.commands[first]
+        is_expanded = isinstance(group, CommandGroup) and group.is_expanded
+        subcommands.setdefault(first, []).extend(rest if is_expanded else ())
     return ", ".join(
         f"{name} ({', '.join(nested)})" if nested else name
         for name, nested in subcommands.items()

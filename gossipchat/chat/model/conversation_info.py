@@ -4,7 +4,7 @@ from enum import StrEnum
 
 from msgspec import field
 
-from gossipchat.base.stability import Stable, stable_enum
+from gossipchat.base.stability import Provisional
 from gossipchat.base.types import Result, RoomName
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -18,7 +18,6 @@ from gossipchat.chat.model.spans import Spans
 from gossipchat.team.person import PersonId
 
 
-@stable_enum(may_grow=True)
 class ConversationKind(StrEnum):
     """The type of a conversation."""
 
@@ -39,10 +38,10 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     An item in a person's list of conversations, which is the same on all their clients.
     """
 
-    id: Stable[ConversationId]
-    name: Stable[str]
+    id: Provisional[ConversationId]
+    name: Provisional[str]
     """The name to show, such as ``#lobby``, ``&family`` or ``@bert``."""
-    kind: Stable[ConversationKind]
+    kind: Provisional[ConversationKind]
     person: PersonId | None = None
     """The other person in a direct conversation."""
     is_group: bool = False

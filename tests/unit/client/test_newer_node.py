@@ -101,7 +101,16 @@ def test_internal_fields_may_be_dropped_or_changed() -> None:
     assert (sent.id, sent.warning) == ("1", "kept")
     assert (received.text, received.late, received.quote) == ("one", True, None)
     with pytest.raises(msgspec.ValidationError):
-        convert_result(later | {"warning": 7}, schema.Sent)
+        convert_result(later | {"id": 7}, schema.Sent)
+
+
+def test_provisional_field_may_change_only_in_a_stable_result() -> None:
+    room = {"room": "#ops", "kind": "public", "topic": 7}
+
+    assert convert_result({"id": "1", "warning": 7}, schema.Sent).warning == ""
+    assert convert_result(room | {"topic": "kept"}, schema.RoomInfo).topic == "kept"
+    with pytest.raises(msgspec.ValidationError):
+        convert_result(room, schema.RoomInfo)
 
 
 def enumerations_in(info: inspect.Type, seen: set[type]) -> Iterator[type]:

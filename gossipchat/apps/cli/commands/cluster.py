@@ -19,6 +19,7 @@ from gossipchat.client.formatting import escape_controls, format_tags
     example="gossipchat cluster join 10.0.0.1:7946",
     aliases=["join"],
     prints=schema.SeedsJoined,
+    is_stable=True,
 )
 @click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
@@ -36,7 +37,7 @@ def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
     session.print_result(result, f"Joined the cluster through {nodes}.")
 
 
-@command(CLUSTER, example="gossipchat cluster forget old-laptop")
+@command(CLUSTER, example="gossipchat cluster forget old-laptop", is_stable=True)
 @click.argument("name", shell_complete=complete_members)
 @pass_session
 def forget(session: NodeSession, name: str) -> None:
@@ -51,6 +52,7 @@ def forget(session: NodeSession, name: str) -> None:
     example="gossipchat cluster tags set role=web",
     aliases=["tags"],
     prints=schema.TagsInfo,
+    is_stable=True,
 )
 @click.argument("action", type=click.Choice(["set", "remove"]))
 @click.argument("tags", nargs=-1, required=True)

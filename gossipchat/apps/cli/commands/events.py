@@ -20,7 +20,10 @@ from gossipchat.client.formatting import (
 
 
 @command(
-    Section.CLUSTER, example="gossipchat event deploy v1.2", prints=schema.EventInfo
+    Section.CLUSTER,
+    example="gossipchat event deploy v1.2",
+    prints=schema.EventInfo,
+    is_stable=True,
 )
 @click.argument("name")
 @click.argument("payload", required=False)
@@ -43,6 +46,7 @@ def event(session: NodeSession, name: str, payload: str | None) -> None:
     Section.CLUSTER,
     example="gossipchat events --follow --json",
     prints=schema.EventInfo,
+    is_stable=True,
 )
 @follow_option
 @pass_session
@@ -55,6 +59,7 @@ def events(session: NodeSession, follow: bool) -> None:
     Section.CLUSTER,
     example="gossipchat query uptime --tag role='^web$' --timeout 1",
     prints=schema.QueryReplyInfo,
+    is_stable=True,
 )
 @click.argument("name")
 @click.argument("payload", required=False)

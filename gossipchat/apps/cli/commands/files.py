@@ -20,7 +20,7 @@ from gossipchat.apps.cli.parameters import (
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.stability import Stable
+from gossipchat.base.stability import Provisional
 from gossipchat.base.system.interrupts import exit_on_termination
 from gossipchat.client.connection import Client
 from gossipchat.client.files import (
@@ -44,10 +44,10 @@ TOO_LARGE_TO_COPY = (
 class SavedFile(schema.Result, frozen=True, kw_only=True):
     """A file that has been downloaded."""
 
-    id: Stable[str]
+    id: Provisional[str]
     """The ID of its message."""
-    path: Stable[str]
-    size: Stable[int]
+    path: Provisional[str]
+    size: Provisional[int]
     """The size in bytes."""
 
 

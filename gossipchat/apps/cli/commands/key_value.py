@@ -18,7 +18,9 @@ MAX_INPUT_BYTES = 128 * 1024
 """The most input that is sent to the node, which enforces the lower limit on values. In
 base64, this still fits in a request."""
 
-KV = CommandGroup(Section.CLUSTER, "kv", "Use the cluster's key-value store.")
+KV = CommandGroup(
+    Section.CLUSTER, "kv", "Use the cluster's key-value store.", is_expanded=False
+)
 
 prefix_argument = click.argument("prefix", default="")
 stale_option = click.option(
@@ -29,7 +31,7 @@ stale_option = click.option(
 )
 
 
-@command(KV, example="gossipchat kv get flags/checkout", is_stable=False)
+@command(KV, example="gossipchat kv get flags/checkout")
 @click.argument("key")
 @stale_option
 @pass_session
@@ -50,7 +52,7 @@ def get(session: NodeSession, key: str, stale: bool) -> None:
         _print_value(result.value)
 
 
-@command(KV, example="gossipchat kv put flags/checkout on", is_stable=False)
+@command(KV, example="gossipchat kv put flags/checkout on")
 @click.argument("key")
 @click.argument("value")
 @click.option(
@@ -88,7 +90,7 @@ def put(
     )
 
 
-@command(KV, example="gossipchat kv delete flags/checkout", is_stable=False)
+@command(KV, example="gossipchat kv delete flags/checkout")
 @click.argument("key")
 @stale_option
 @pass_session
@@ -101,7 +103,7 @@ def delete(session: NodeSession, key: str, stale: bool) -> None:
     session.client.request(schema.KvDeleteRequest(key=key, stale=stale))
 
 
-@command(KV, "list", example="gossipchat kv list flags/", is_stable=False)
+@command(KV, "list", example="gossipchat kv list flags/")
 @prefix_argument
 @stale_option
 @pass_session
@@ -119,7 +121,7 @@ def list_keys(session: NodeSession, prefix: str, stale: bool) -> None:
             print_line(_format_item(item))
 
 
-@command(KV, example="gossipchat kv watch flags/", is_stable=False)
+@command(KV, example="gossipchat kv watch flags/")
 @prefix_argument
 @stale_option
 @pass_session

@@ -43,7 +43,9 @@ class NewKey(schema.Result, omit_defaults=True, frozen=True, kw_only=True):
     """The path of that file."""
 
 
-@command(Section.CLUSTER, example="gossipchat keygen --write", prints=NewKey)
+@command(
+    Section.CLUSTER, example="gossipchat keygen --write", prints=NewKey, is_stable=True
+)
 @click.option(
     "--write",
     is_flag=True,
@@ -77,6 +79,7 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
     Section.CLUSTER,
     example="gossipchat keys install - < new.key",
     prints=schema.KeysInfo,
+    is_stable=True,
 )
 @click.argument("operation", type=click.Choice(["list", "install", "use", "remove"]))
 @click.argument("key", required=False)

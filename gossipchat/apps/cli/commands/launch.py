@@ -85,7 +85,7 @@ def web(
         open_web_ui(data_dir, node_options)
 
 
-@command(Section.START, example="gossipchat demo --nodes 5", is_stable=False)
+@command(Section.START, example="gossipchat demo --nodes 5")
 @click.option(
     "--nodes",
     type=click.IntRange(3, 9),
@@ -126,7 +126,8 @@ def demo(nodes: int, script: bool, keep: Path | None) -> None:
     Section.START,
     example="gossipchat node --listen 10.0.0.2:7946 --seed 10.0.0.1:7946",
     cls=NodeOptionsCommand,
-    add_help_option=False,  # The node prints its own help.
+    add_help_option=False,
+    is_stable=True,  # The node prints its own help.
 )
 @node_options_argument
 def node(node_options: tuple[str, ...]) -> None:

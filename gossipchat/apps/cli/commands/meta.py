@@ -21,7 +21,7 @@ class InstalledVersion(Result, frozen=True, kw_only=True):
     gossipchat: Stable[str]
 
 
-@command(Section.HELP, "help", example="gossipchat help say")
+@command(Section.HELP, "help", example="gossipchat help say", is_stable=True)
 @click.argument("words", metavar="[COMMAND]", nargs=-1)
 @click.option("--all", "lists_all", is_flag=True, help="Summarize every command.")
 @data_option
@@ -44,7 +44,9 @@ def show_help(
         root.command.invoke(help_context)
 
 
-@command(Section.HELP, example="gossipchat version", prints=InstalledVersion)
+@command(
+    Section.HELP, example="gossipchat version", prints=InstalledVersion, is_stable=True
+)
 @data_option
 @json_option
 def version(data_dir: Path, as_json: bool) -> None:
@@ -55,7 +57,7 @@ def version(data_dir: Path, as_json: bool) -> None:
         print_line(f"gossipchat {__version__}")
 
 
-@command(Section.HELP, example='eval "$(gossipchat completion bash)"')
+@command(Section.HELP, example='eval "$(gossipchat completion bash)"', is_stable=True)
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
     """

@@ -37,7 +37,12 @@ SERF_STATUS_NAMES = {"dead": "failed"}
 """Serf's names for our statuses, so that filters written for Serf keep working."""
 
 
-@command(Section.START, example="gossipchat status --json", prints=schema.NodeStatus)
+@command(
+    Section.START,
+    example="gossipchat status --json",
+    prints=schema.NodeStatus,
+    is_stable=True,
+)
 @click.option(
     "--check", is_flag=True, help="Also exit with status 1 if the node is unhealthy."
 )
@@ -60,7 +65,7 @@ def status(session: NodeSession, check: bool) -> None:
         raise RefusedError(f"unhealthy: {format_health_problems(result)}")
 
 
-@command(Section.START, example="gossipchat stop", aliases=["leave"])
+@command(Section.START, example="gossipchat stop", aliases=["leave"], is_stable=True)
 @pass_session
 def stop(session: NodeSession) -> None:
     """
@@ -97,7 +102,10 @@ def _warn_of_only_copy(what: str) -> None:
 
 
 @command(
-    Section.CLUSTER, example="gossipchat members --follow", prints=schema.MemberInfo
+    Section.CLUSTER,
+    example="gossipchat members --follow",
+    prints=schema.MemberInfo,
+    is_stable=True,
 )
 @follow_option
 @click.option(
@@ -162,7 +170,9 @@ def _follow_members(
     session.print_stream(request, format_change, include)
 
 
-@command(CLUSTER, example="gossipchat cluster info --json", aliases=["info"])
+@command(
+    CLUSTER, example="gossipchat cluster info --json", aliases=["info"], is_stable=True
+)
 @pass_session
 def info(session: NodeSession) -> None:
     """Show the node's configuration and internal state."""
@@ -171,7 +181,10 @@ def info(session: NodeSession) -> None:
 
 
 @command(
-    CLUSTER, example="gossipchat cluster monitor --level debug", aliases=["monitor"]
+    CLUSTER,
+    example="gossipchat cluster monitor --level debug",
+    aliases=["monitor"],
+    is_stable=True,
 )
 @click.option(
     "--level",
@@ -197,6 +210,7 @@ def monitor(session: NodeSession, level: str) -> None:
     example="gossipchat cluster reachability",
     aliases=["reachability"],
     prints=schema.ReachabilityInfo,
+    is_stable=True,
 )
 @pass_session
 def reachability(session: NodeSession) -> None:
@@ -226,6 +240,7 @@ def reachability(session: NodeSession) -> None:
     example="gossipchat cluster rtt anna bert",
     aliases=["rtt"],
     prints=schema.RoundTripTime,
+    is_stable=True,
 )
 @click.argument("a", shell_complete=complete_members)
 @click.argument("b", required=False, shell_complete=complete_members)

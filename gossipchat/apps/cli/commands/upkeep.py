@@ -42,7 +42,13 @@ AUTOSTART = CommandGroup(
 file_argument = click.argument("file", type=click.Path(allow_dash=True))
 
 
-@command(AUTOSTART, "on", example="gossipchat autostart on", cls=NodeOptionsCommand)
+@command(
+    AUTOSTART,
+    "on",
+    example="gossipchat autostart on",
+    cls=NodeOptionsCommand,
+    is_stable=True,
+)
 @data_option
 @node_options_argument
 def turn_on(data_dir: Path, node_options: tuple[str, ...]) -> None:
@@ -75,7 +81,7 @@ def turn_on(data_dir: Path, node_options: tuple[str, ...]) -> None:
     print_wrapped("The node is running, and will start whenever you log in.")
 
 
-@command(AUTOSTART, "off", example="gossipchat autostart off")
+@command(AUTOSTART, "off", example="gossipchat autostart off", is_stable=True)
 @data_option
 def turn_off(data_dir: Path) -> None:
     """
@@ -87,7 +93,7 @@ def turn_off(data_dir: Path) -> None:
     print_wrapped("The node will not start when you log in.")
 
 
-@command(AUTOSTART, "status", example="gossipchat autostart status")
+@command(AUTOSTART, "status", example="gossipchat autostart status", is_stable=True)
 @data_option
 @json_option
 def show_autostart(data_dir: Path, as_json: bool) -> None:
@@ -107,7 +113,9 @@ def show_autostart(data_dir: Path, as_json: bool) -> None:
         print_wrapped(f"Autostart is off: {item.manager} is not running for this user.")
 
 
-@command(Section.NODE, example="gossipchat backup /mnt/backups/monday.zip")
+@command(
+    Section.NODE, example="gossipchat backup /mnt/backups/monday.zip", is_stable=True
+)
 @file_argument
 @data_option
 @json_option
@@ -145,7 +153,9 @@ def backup(file: str, data_dir: Path, as_json: bool) -> None:
         print_wrapped(f"Keep it private: it has this device's keys and messages{also}.")
 
 
-@command(Section.NODE, example="gossipchat restore /mnt/backups/monday.zip")
+@command(
+    Section.NODE, example="gossipchat restore /mnt/backups/monday.zip", is_stable=True
+)
 @file_argument
 @data_option
 @json_option
