@@ -30,6 +30,9 @@ MAX_MESSAGES = 100
 STARTUP_POLL_INTERVAL = 0.05
 """Seconds between checks of whether a node has finished starting."""
 
+PARENTS_POLL_INTERVAL = 0.25
+"""Seconds between requests for a node's parents, whose changes no stream reports."""
+
 HIGHLIGHT_SECONDS = 1.5
 """How long a message counts as new after it arrives at a node."""
 
@@ -46,7 +49,7 @@ class NodeView:
     Attributes:
         members: The status of each member, by name.
         linked: The members to which the node has a link, or None until it has said.
-        routes: How the node reaches each member, by name.
+        parents: The neighbor through which the node gets each member's messages.
         messages: The most recent messages in the room, in history order.
         partitions: The notices that the node has shown after partitions, by ID.
     """
@@ -55,8 +58,10 @@ class NodeView:
         self.client = client
         self.members: dict[str, str] = {}
         self.linked: tuple[str, ...] | None = None
-        self.routes: dict[str, str] = {}
+        self.parents: dict[str, str | None] = {}
         self._status_request = client.send(schema.WatchStatusRequest())
+        self._parents_request: int | None = None
+        self._parents_due_at = 0.0
         self.messages: list[schema.Message] = []
         self.is_current = False
         """Whether the room is unchanged since its history was last requested."""
@@ -81,6 +86,18 @@ class NodeView:
         is_alive = self.members.get(name) == "alive"
         return is_alive and self.linked is not None and name not in self.linked
 
+    def detour_from(self, name: str) -> str | None:
+        """Return the neighbor that forwards the messages of a member without a link."""
+        parent = self.parents.get(name)
+        return parent if self.lacks_link_to(name) and parent != name else None
+
+    def poll_parents(self) -> None:
+        """Request the node's parents, unless they were requested very recently."""
+        now = time.monotonic()
+        if self._parents_request is None and now >= self._parents_due_at:
+            self._parents_due_at = now + PARENTS_POLL_INTERVAL
+            self._parents_request = self.client.send(schema.MembersRequest())
+
     def read(self) -> None:
         """
         Process the responses that have arrived from the node.
@@ -94,9 +111,10 @@ class NodeView:
             request_id = response.request_id
             if request_id == self._members_request and item:
                 self.members[item.name] = item.status
-                self.routes[item.name] = item.route
             elif request_id == self._status_request and item:
                 self.linked = item.linked
+            elif request_id == self._parents_request:
+                self._handle_parent(item)
             elif request_id == self._partitions_request and item:
                 self.partitions[item.id] = item
             elif request_id == self._tail_request:
@@ -105,6 +123,12 @@ class NodeView:
                 self._partial_history.append(item)
             elif request_id == self._history_request:
                 self._finish_history()
+
+    def _handle_parent(self, member: schema.MemberInfo | None) -> None:
+        if member is None:
+            self._parents_request = None
+        else:
+            self.parents[member.name] = member.parent
 
     def _handle_room_change(self) -> None:
         # A late message can belong in the middle of the history, so fetch it again.
@@ -226,8 +250,8 @@ class Experiment:
             if view and node.cut_from and view.lacks_link_to(node.cut_from.name):
                 other = node.cut_from.name
                 line = f"{node.name} has no link to {other}"
-                if view.routes[other] == "indirect":
-                    line += f", and reaches {other} only via others"
+                if detour := view.detour_from(other):
+                    line += f", and gets {other}'s messages through {detour}"
                 lines.append(line)
         return lines
 
@@ -302,6 +326,8 @@ class Experiment:
 
     def cut(self, first: DemoNode, second: DemoNode) -> None:
         """Cut the connection between two nodes."""
+        for view in self.views.values():
+            view.parents.clear()  # They were last requested during an earlier cut.
         self.cluster.cut(first, second)
         if self._can_reach(first, second):
             outcome = Expectation(
@@ -482,11 +508,18 @@ class Experiment:
                 timeout = min(timeout, STARTUP_POLL_INTERVAL)
                 if node.has_started:
                     self._connect(node)
+        self._poll_parents()
         self._read_views(timeout)
         while self.pending and self.pending[0].is_met():
             expectation = self.pending.pop(0)
             duration = time.monotonic() - self._last_action_at
             self.report(f"{expectation.description} ({duration:.1f} s)")
+
+    def _poll_parents(self) -> None:
+        for node in self.cut_nodes:
+            if node.is_running and node.name in self.views:
+                with suppress(NodeStoppedError):  # Reading notices the exit.
+                    self.views[node.name].poll_parents()
 
     def _read_views(self, timeout: float) -> None:
         clients = [view.client for view in self.views.values()]

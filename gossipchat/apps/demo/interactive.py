@@ -199,7 +199,7 @@ class InteractiveDemo:
         if is_any_down or is_any_frozen:
             return "Press h to bring every node back. They will catch up automatically."
         if experiment.cut_nodes:
-            return "Kill the node that forwards their messages, or press h to heal."
+            return "Kill a node that forwards their messages, or press h to heal."
         return "Press x to cut a link, or s to partition the network. The chat goes on."
 
     def _advance_tour(self, tour: TourRunner) -> None:

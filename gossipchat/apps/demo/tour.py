@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from itertools import permutations
+from itertools import cycle, permutations
 
 from msgspec.structs import replace
 
@@ -36,6 +36,10 @@ PARTITION_PAUSE = 8.5
 
 DETOUR_PAUSE = 3.0
 """Seconds for which the routes around a cut connection stay on the screen."""
+
+DETOUR_MESSAGES = ("hear me?", "I do", "still?", "yes", "and now?", "sure")
+"""The two ends of a cut connection take turns with these until each reports a route. A
+message that a slow node fetches as history does not show one."""
 
 
 class TourError(GossipChatError):
@@ -155,15 +159,18 @@ def _cut_link(
     experiment.cut(node, neighbor)
     yield experiment.settled()
 
-    yield from send(node, "hear me?")
-    yield from send(neighbor, "I do")
-    yield Expectation(
-        f"{node.name} and {neighbor.name} reach each other only via others",
+    rerouted = Expectation(
+        f"{node.name} and {neighbor.name} get each other's messages through others",
         lambda: all(
-            _view(experiment, end).routes[other.name] == "indirect"
-            for end, other in permutations(experiment.cut_nodes)
+            _view(experiment, receiver).detour_from(sender.name)
+            for receiver, sender in permutations(experiment.cut_nodes)
         ),
     )
+    for sender, text in zip(cycle((node, neighbor)), DETOUR_MESSAGES):
+        yield from send(sender, text)
+        if sender is neighbor and rerouted.is_met():
+            break
+    yield rerouted
     for line in experiment.describe_cut():
         experiment.report(line, TimelineKind.ROUTE)
     yield experiment.pause(DETOUR_PAUSE)

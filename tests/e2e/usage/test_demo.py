@@ -26,7 +26,7 @@ def test_scripted_demo_passes_all_of_its_checks(lab: Lab) -> None:
     result = lab.run("gossipchat", "demo", "--script")
 
     assert result.returncode == 0, result
-    assert result.stdout.count(", and reaches ") == 2, result
+    assert result.stdout.count(", and gets ") == 2, result
     assert "across the partition" not in result.stdout
     assert result.stdout.endswith("All checks passed.\n"), result
     assert demo_directories(lab) == []
