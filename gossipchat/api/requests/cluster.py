@@ -147,6 +147,8 @@ class NodeLeft(Result, frozen=True, kw_only=True):
     """Whether no other member has confirmed the node's latest messages."""
     has_unconfirmed_writes: bool = False
     """Whether no other member has stored its latest writes to the key-value store."""
+    is_removed: bool = False
+    """Whether the device has been removed from its team, and so cannot rejoin."""
 
 
 class EventInfo(Result, frozen=True, kw_only=True):

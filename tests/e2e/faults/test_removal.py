@@ -58,6 +58,7 @@ def test_removed_device_cannot_rejoin_or_read_even_with_a_modified_program(
     carl.restart()
     lab.wait_for(lambda: carl.status()["team"]["removed"])
     assert secret not in carl.ids()
+    assert carl.run_in_process("stop").stdout == "Stopped carl.\n"
 
     for node in (anna, bert):
         assert node.members().keys() == {"anna", "bert"}

@@ -65,7 +65,10 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
         path = data_dir / KEYRING_FILE
         _create_keyring(path, key)
         result = NewKey(keyring=str(path))
-        text = f"Created {path}. Copy it to every node in the cluster."
+        text = (
+            f"Created {path}. Copy it to every node in the cluster, and then restart"
+            " any node that is running."
+        )
     else:
         result = NewKey(key=key)
         text = key

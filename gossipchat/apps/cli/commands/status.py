@@ -86,7 +86,8 @@ def stop(session: NodeSession) -> None:
             f" {STOP_TIMEOUT:.0f} seconds; check the node's log"
         )
     if not session.as_json:
-        print_line(f"Stopped {name}. It will rejoin when you start it again.")
+        rejoin = "" if result.is_removed else " It will rejoin when you start it again."
+        print_line(f"Stopped {name}.{rejoin}")
     if result.has_only_copy:
         _warn_of_only_copy(f"the latest messages from {name}")
     if result.has_unconfirmed_writes:

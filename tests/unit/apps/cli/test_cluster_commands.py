@@ -254,7 +254,9 @@ async def test_keygen_writes_a_private_keyring_and_never_overwrites_it(
     data_dir = tmp_path / "new"
     keyring = data_dir / "keyring.json"
 
-    assert (await run("keygen", "--write", "--data", str(data_dir))).status == 0
+    command = await run("keygen", "--write", "--data", str(data_dir))
+    assert command.status == 0
+    assert "restart" in command.lines[0]
     (key,) = json.loads(keyring.read_text(encoding="ascii"))
     assert KEY_PATTERN.fullmatch(key)
     assert stat.S_IMODE(keyring.stat().st_mode) == 0o600
