@@ -85,6 +85,13 @@ def test_architecture_page_shows_the_layers_that_are_enforced() -> None:
     assert layers == [sorted(names) for names in LAYERS["gossipchat"]]
 
 
+def test_site_lists_the_pages_in_the_order_of_the_index() -> None:
+    indexed = re.findall(r"\]\((\w[\w/-]*)\.md", read(DOCS / "README.md"))
+    listed = re.findall(r"^ +/docs/(\S+)$", read(DOCS / "site" / "index.rst"), re.M)
+
+    assert listed == list(dict.fromkeys(indexed))
+
+
 def test_settings_cited_in_the_docs_exist() -> None:
     cited = find_in_pages(r"\[`([a-z_]+)`\](?!\()")
     settings_page = render_settings_page()
