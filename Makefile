@@ -16,6 +16,7 @@ install: .venv/installed
 
 # Start a node. For example: make run ARGS="--seed HOST:PORT"
 run: .venv/installed
+	$(if $(ARGS),,@echo 'Give the node any options in ARGS, as in: make run ARGS="--seed HOST:PORT"')
 	@exec $(BIN)/gossipchat node --log-format plain $(ARGS)
 
 # Run the main test suite. For example: make test PYTEST_ARGS="-k serf"

@@ -10,6 +10,6 @@ from twisted.application.service import ServiceMaker
 gossipchat = ServiceMaker(
     name="gossipchat",
     module="gossipchat.tap",
-    description="Peer-to-peer chat and cluster membership.",
+    description="Cluster membership and peer-to-peer chat.",
     tapname="gossipchat",
 )
