@@ -25,6 +25,7 @@ from gossipchat.gossip.effects import (
     WarningCleared,
     WarningRaised,
 )
+from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.round_trips import (
     slow_path_timeout,
     verification_window,
@@ -109,21 +110,9 @@ def handle_name_claimed(
         return _check_identity(state, claim, now)
     if member is None:
         return apply_alive(state, claim, now)
-
-    renamed = run_under_other_name(state, claim)
-    if renamed and renamed.is_live and claim.incarnation < renamed.incarnation:
-        return []  # The run has given up the name since, and would not answer to it.
-
-    has_same_key = member.key is not None and _key_of(state, claim) == member.key
-    changes_kind = claim.address.is_relayed != member.address.is_relayed
-    if has_same_key and changes_kind and claim.incarnation < member.incarnation:
-        # This is old gossip. A handshake would not show that, because the member can
-        # be found at both its own address and its relayed one.
+    if _is_outdated(state, claim, member):
         return []
-    is_returning = has_same_key and not member.is_live
-    # Nothing but the member itself can be at its relayed address.
-    is_now_reachable = has_same_key and member.address.is_relayed
-    if is_returning or is_now_reachable or member.address == claim.address:
+    if _needs_only_identity_check(state, claim, member):
         return _check_identity(state, claim, now)
     reason = NameCheckReason.MEMBER_MOVED
     return _start_name_check(state, reason, claim, member.address, now)
@@ -133,6 +122,32 @@ def handle_vote_lost(state: MembershipState, rival: Alive, now: float) -> list[E
     """Give up our name after losing a vote, if the node that won still responds."""
     reason = NameCheckReason.VOTE_LOST
     return _start_name_check(state, reason, rival, rival.address, now)
+
+
+def _is_outdated(state: MembershipState, claim: Alive, member: MemberRecord) -> bool:
+    """Return whether a claim is old gossip that a check would not recognize as such."""
+    renamed = run_under_other_name(state, claim)
+    if renamed and renamed.is_live and claim.incarnation < renamed.incarnation:
+        return True  # The run has given up the name since, and would not answer to it.
+    # A handshake finds a member at both its own address and its relayed one.
+    changes_kind = claim.address.is_relayed != member.address.is_relayed
+    is_older = claim.incarnation < member.incarnation
+    return changes_kind and is_older and _has_same_key(state, claim, member)
+
+
+def _needs_only_identity_check(
+    state: MembershipState, claim: Alive, member: MemberRecord
+) -> bool:
+    """Return whether no other node can be using the name at the listed address."""
+    if member.address == claim.address:
+        return True
+    # Nothing but the member itself can be at its relayed address.
+    is_address_vacant = not member.is_live or member.address.is_relayed
+    return is_address_vacant and _has_same_key(state, claim, member)
+
+
+def _has_same_key(state: MembershipState, claim: Alive, member: MemberRecord) -> bool:
+    return member.key is not None and _key_of(state, claim) == member.key
 
 
 # --- Checking which key is at an address ----------------------------------------------
