@@ -8,6 +8,7 @@ from twisted.internet.endpoints import UNIXClientEndpoint, connectProtocol
 from twisted.protocols.basic import LineOnlyReceiver
 
 from gossipchat.gossip.membership.events import Status
+from gossipchat.member.changes import Change, ChangeKind
 from tests.integration.nodes import (
     FakeProcess,
     NodeTestCase,
@@ -57,6 +58,44 @@ class ServiceTests(NodeTestCase):
 
         await wait_until(lambda: names_with_status(anna, Status.LEFT) == {"ben"})
         socket.create_server(service.node.member.address).close()
+
+    async def test_join_and_leave_of_another_member_are_each_reported_once(
+        self,
+    ) -> None:
+        """Event handlers and Serf's clients get their member events in this way."""
+        anna = await self.start_without_chat("anna")
+        events: list[object] = []
+        anna.member.observers.add(events.append)
+
+        ben = await self.start_without_chat("ben", f"--seed={anna.member.address}")
+        await wait_until_all_alive(anna, ben)
+        await ben.stopService()
+        await wait_until(lambda: names_with_status(anna, Status.LEFT) == {"ben"})
+
+        changes = [each for each in events if isinstance(each, Change)]
+        self.assertEqual(
+            [(change.kind, change.member.name) for change in changes],
+            [(ChangeKind.JOINED, "ben"), (ChangeKind.LEFT, "ben")],
+        )
+
+    async def test_node_warns_if_nothing_arrives_at_the_address_that_it_advertises(
+        self,
+    ) -> None:
+        anna = await self.start_without_chat("anna")
+        elsewhere = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(elsewhere.close)
+        ben = await self.start_without_chat(
+            "ben",
+            f"--seed={anna.member.address}",
+            f"--advertise=127.0.0.1:{elsewhere.getsockname()[1]}",
+            "--reachable=yes",
+        )
+        await wait_until(lambda: "anna" in names_with_status(ben, Status.ALIVE))
+
+        status = await ben.member.status()
+
+        self.assertIn("not_reachable", [each.code for each in status.warnings])
+        self.assertFalse(status.healthy)
 
     async def test_identity_and_messages_survive_a_restart(self) -> None:
         data_dir = self.make_directory()
