@@ -3,6 +3,8 @@
 from collections import Counter
 from itertools import combinations, product
 from math import log2
+from statistics import mean
+from typing import NamedTuple
 
 import pytest
 
@@ -86,7 +88,25 @@ def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
 ) -> None:
     """Neither messages nor a stall may make every node redial its silent links."""
     size = 40
-    cluster, sides = start_sides(1, size, with_chat=activity != "no chat")
+
+    costs = [heal_busy_cluster(seed, size, seconds, activity) for seed in range(1, 5)]
+
+    # Both costs depend on which packets cross, and vary too much to judge one run.
+    redials = REDIALING_MEMBERS * log2(size) if activity == "messages" else 0
+    assert mean(cost.handshakes for cost in costs) <= size / 4 + redials
+    # About ten pings cross in each second, and any that the heal has not overtaken
+    # starts a comparison.
+    assert mean(cost.comparisons for cost in costs) <= size / 5
+
+
+class HealCost(NamedTuple):
+    handshakes: float
+    comparisons: int
+
+
+def heal_busy_cluster(seed: int, size: int, seconds: int, activity: str) -> HealCost:
+    """Partition and heal a cluster, and assert what must hold in every run."""
+    cluster, sides = start_sides(seed, size, with_chat=activity != "no chat")
     if activity == "messages":
         for side in sides:
             cluster.say(side[0], f"{side[0]} before the partition")
@@ -112,14 +132,11 @@ def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
     cluster.run(1)
     if activity == "messages":
         assert all(len(node.history()) == 4 for node in cluster.running_nodes)
-    redials = REDIALING_MEMBERS * log2(size) if activity == "messages" else 0
-    assert sum(cpu.work[Work.HANDSHAKE] for cpu in cpus) / 2 <= size / 4 + redials
+    handshakes = sum(cpu.work[Work.HANDSHAKE] for cpu in cpus) / 2
     cluster.run(4)
-    # About ten pings cross in each second, and any that the heal has not overtaken
-    # starts a comparison. Five is typical.
-    assert sent[PushPull] <= size / 5
     refutations = sum(node.counters["refuted"] for node in cluster.running_nodes)
     assert refutations <= (size / 4 if seconds == 3 else 0)
+    return HealCost(handshakes=handshakes, comparisons=sent[PushPull])
 
 
 def test_team_heals_with_one_frame_per_link() -> None:
