@@ -417,7 +417,9 @@ class SimulatedCluster:
         self.record_action("limit_cpu", name, f"{share:g}", f"{max_wait:g}")
         node = self.nodes[name]
         if node.cpu is None:
-            node.cpu = Cpu(node.host, on_stall=node.report_stall)
+            node.cpu = Cpu(
+                node.host, on_stall=node.report_stall, on_backlog=node.handle
+            )
         node.cpu.share = share
         node.cpu.max_wait = max_wait
         return node.cpu

@@ -11,7 +11,9 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from gossipchat.gossip.membership.events import FellBehind
 from gossipchat.member.driver import STALL_THRESHOLD
+from gossipchat.member.net.backlog import Backlog
 from gossipchat.member.net.transport import MAX_DATAGRAMS_PER_TURN
 from testbed.simulator.host import UDP_BUFFER_BYTES, Callback, Host, buffer_space
 from testbed.simulator.work import CPU_SECONDS, Work
@@ -28,6 +30,7 @@ class Cpu:
         host: The host. Its pauses and crashes also affect the waiting input.
         on_stall: Called with a timer's lateness when the real driver would report a
             stall.
+        on_backlog: Called when the real transport would report a backlog.
 
     Attributes:
         share: The fraction of one core that the process can use.
@@ -40,7 +43,12 @@ class Cpu:
         is_executing: Whether the process is handling one of its inputs right now.
     """
 
-    def __init__(self, host: Host, on_stall: Callable[[float], None]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        on_stall: Callable[[float], None],
+        on_backlog: Callable[[FellBehind], None],
+    ) -> None:
         self.share = 1.0
         self.max_wait = 0.0
         self.work: Counter[Work] = Counter()
@@ -51,6 +59,8 @@ class Cpu:
         self._host = host
         self._scheduler = host.network.scheduler
         self._on_stall = on_stall
+        self._on_backlog = on_backlog
+        self._backlog = Backlog()
         self._timers: list[Callback] = []
         self._inputs: list[Callback] = []
         self._datagrams: deque[tuple[int, Callback]] = deque()
@@ -99,6 +109,7 @@ class Cpu:
         self._datagrams.clear()
         self._rest_of_turn.clear()
         self._udp_buffer_used = 0
+        self._backlog = Backlog()
         self._is_scheduled = False
 
     def _schedule(self) -> None:
@@ -142,7 +153,20 @@ class Cpu:
         if self._datagrams:  # A stall may have drained the socket since the turn began.
             space, callback = self._datagrams.popleft()
             self._udp_buffer_used -= space
+            self._backlog.count_datagram(is_valid=True)
             callback()
+            self._check_backlog()
+
+    def _check_backlog(self) -> None:
+        now = self._scheduler.now
+        event = self._backlog.end_read(now, is_empty=not self._datagrams)
+        if event is None:
+            return
+        if event.discards:
+            self.charge([(Work.DATAGRAM_DISCARDED, len(self._datagrams))])
+            self._datagrams.clear()
+            self._udp_buffer_used = 0
+        self._on_backlog(event)
 
     def _fire_timer(self, callback: Callback, due: float) -> None:
         """Fire a timer, after reporting a stall if ``Driver`` would."""

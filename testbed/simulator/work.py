@@ -35,6 +35,7 @@ class Work(Enum):
     """A message, or a row within a message, is decoded and looked up."""
     DATAGRAM_SENT = auto()
     DATAGRAM_RECEIVED = auto()
+    DATAGRAM_DISCARDED = auto()
     LINK_WRITE = auto()
     LINK_READ = auto()
     STREAM = auto()
@@ -54,6 +55,7 @@ CPU_SECONDS = {
     Work.RECORD: 30e-6,
     Work.DATAGRAM_SENT: 150e-6,
     Work.DATAGRAM_RECEIVED: 100e-6,
+    Work.DATAGRAM_DISCARDED: 10e-6,
     Work.LINK_WRITE: 200e-6,
     Work.LINK_READ: 150e-6,
     Work.STREAM: 900e-6,

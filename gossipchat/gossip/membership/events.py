@@ -178,6 +178,15 @@ class RelayCongested(Struct, frozen=True):
     """Whether another relay keeps up. If not, a late ack proves nothing."""
 
 
+class FellBehind(Struct, frozen=True, kw_only=True):
+    """This node has been reading datagrams for a while without emptying its socket."""
+
+    seconds: float
+    """How long that has lasted since the previous report."""
+    discards: bool
+    """Whether the node discards the backlog, and with it any acks that it awaits."""
+
+
 class IdentityChecked(Struct, frozen=True):
     """The TLS handshake that was requested with ``CheckIdentity`` has finished."""
 
@@ -652,6 +661,7 @@ NodeEvent = (
     effects.Started
     | effects.Stalled
     | RelayCongested
+    | FellBehind
     | JoinClusterRequest
     | SyncRequest
     | DevicesChanged

@@ -4,7 +4,8 @@ Detect common network problems and warn the user about them.
 Each warning is raised once when the problem begins and cleared when it ends. There are
 three kinds:
 
-- ``udp_blocked``: a member responds over TCP but not over UDP.
+- ``udp_blocked``: a member responds over TCP but not over UDP, and no backlog at
+  either end explains that.
 - ``key_unknown``: a member encrypts its packets with a key that is not in our keyring.
 - ``declared_dead``: other members seem unable to reach our advertised address.
 """
@@ -13,9 +14,9 @@ from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import KEY_UNKNOWN, NETWORK_SETUP, UDP_BLOCKED
 from gossipchat.gossip.effects import Notify, WarningCleared, WarningRaised
 from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
-from gossipchat.gossip.membership.core.state import MembershipState
+from gossipchat.gossip.membership.core.state import MembershipState, ProbeRound
 from gossipchat.gossip.membership.events import DeclaredDead, Effect
-from gossipchat.gossip.wire.memberlist import Dead
+from gossipchat.gossip.wire.memberlist import Ack, Dead
 
 PREDECESSOR_PERIOD = 10.0
 """Seconds after this node takes its name during which a member list that shows the name
@@ -50,9 +51,32 @@ limit, a flood of packets would cause a scan of the member list for each one."""
 MAX_KEY_WARNINGS = 256
 """Maximum number of members that have an active warning about an unknown key."""
 
+OVERLOAD_PERIOD = 15.0
+"""Seconds after a backlog of datagrams for which a node counts as overloaded."""
 
-def record_tcp_only_ack(state: MembershipState, name: NodeName) -> list[Effect]:
+OVERLOADED_PAYLOAD = b"overloaded"
+"""The payload of an overloaded node's acks over TCP."""
+
+
+def is_overloaded(state: MembershipState, now: float) -> bool:
+    """Return whether this node has recently had a backlog of datagrams."""
+    return now < state.symptoms.behind_at + OVERLOAD_PERIOD
+
+
+def tcp_ack(state: MembershipState, seq_no: int, now: float) -> Ack:
+    """Build the ack for a TCP ping, which says if a backlog delays our other acks."""
+    if is_overloaded(state, now):
+        return Ack(seq_no=seq_no, payload=OVERLOADED_PAYLOAD)
+    return Ack(seq_no=seq_no)
+
+
+def record_tcp_only_ack(
+    state: MembershipState, probe: ProbeRound, now: float
+) -> list[Effect]:
     """Record that a member acked a probe over TCP, but that all UDP pings failed."""
+    if probe.is_target_overloaded or is_overloaded(state, now):
+        return []
+    name = probe.name
     member = state.members.get(name)
     # A leaving node closes its UDP and TCP ports at slightly different times.
     if member is None or member.serf_status is not SerfStatus.ALIVE:
