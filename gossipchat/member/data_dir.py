@@ -207,6 +207,7 @@ class _SavedMember(Struct):
     route: str = ""
     status_ltime: int = 0
     is_ephemeral: bool = False
+    is_team_device: bool = False
 
 
 class _SavedMembership(Struct):
@@ -263,7 +264,7 @@ class MemberFile:
 
     def _trim(self) -> None:
         members = list(self._members.values())
-        best = worth_remembering(members)[: self._max_members]
+        best = worth_remembering(members, self._max_members)
         retained = {member.name for member in best}
         self._members = {
             member.name: member for member in members if member.name in retained
@@ -315,6 +316,7 @@ def _save_member(member: events.PersistMember) -> _SavedMember:
         route=member.route,
         status_ltime=member.status_ltime,
         is_ephemeral=member.is_ephemeral,
+        is_team_device=member.is_team_device,
     )
 
 
@@ -328,6 +330,7 @@ def _load_member(saved: _SavedMember) -> events.PersistMember:
         route=saved.route,
         status_ltime=saved.status_ltime,
         is_ephemeral=saved.is_ephemeral,
+        is_team_device=saved.is_team_device,
     )
 
 

@@ -353,6 +353,8 @@ class PersistMember(Struct, frozen=True):
     """The Lamport time of the member's latest join or leave, or 0 if it is unknown."""
     is_ephemeral: bool = False
     """Whether the member has no data directory."""
+    is_team_device: bool = False
+    """Whether the member is on a team's roster, and so is remembered until removed."""
 
     @property
     def is_expected(self) -> bool:

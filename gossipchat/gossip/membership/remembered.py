@@ -11,13 +11,22 @@ partition can last for any length of time."""
 MAX_DEPARTED = 64
 """Maximum number of persisted members that have left, and of those that are dead (see
 ``reaping.trim_saved_dead``). One running member is enough for rejoining, and every
-rolling deploy adds more of them."""
+rolling deploy adds more of them. A team's devices are exempt: the roster limits their
+number, and most of them leave every evening."""
 
 
-def worth_remembering(members: Iterable[PersistMember]) -> list[PersistMember]:
-    """Return the members to persist, starting with those most likely to be running."""
-    latest_first = sorted(members, key=lambda member: -member.wall_ms)
-    staying = [member for member in latest_first if not member.left]
-    staying.sort(key=lambda member: member.is_ephemeral)
-    departed = [member for member in latest_first if member.left]
-    return [*staying, *departed[:MAX_DEPARTED]][:MAX_MEMBERS]
+def worth_remembering(
+    members: Iterable[PersistMember], limit: int = MAX_MEMBERS
+) -> list[PersistMember]:
+    """
+    Return the members to persist, starting with those most likely to be running.
+
+    Ephemeral members get only the room that the others leave.
+    """
+    ranked = sorted(
+        members, key=lambda each: (each.is_ephemeral, each.left, -each.wall_ms)
+    )
+    departed = [each for each in ranked if each.left and not each.is_team_device]
+    surplus = {each.name for each in departed[MAX_DEPARTED:]}
+    retained = [each for each in ranked if each.name not in surplus]
+    return sorted(retained[:limit], key=lambda each: each.left)

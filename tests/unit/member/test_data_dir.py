@@ -295,6 +295,22 @@ def test_identity_is_not_replaced_when_its_file_cannot_be_examined(
     assert path.is_symlink()
 
 
+def test_all_devices_of_a_large_team_are_remembered_after_they_leave(
+    tmp_path: Path,
+) -> None:
+    clock = Clock()
+    laptops = [
+        PersistMember(NodeName(f"m{n}"), BEN.address, left=True, is_team_device=True)
+        for n in range(10 * MAX_DEPARTED)
+    ]
+
+    MemberFile(inline_files(tmp_path, clock)).remember(laptops)
+    clock.advance(WRITE_DELAY)
+
+    members, _ = MemberFile(inline_files(tmp_path, clock)).open()
+    assert members == tuple(laptops)
+
+
 def test_members_that_have_left_neither_displace_nor_precede_the_others(
     tmp_path: Path,
 ) -> None:

@@ -1,12 +1,12 @@
 """Persist members for the next start, and forget those that are long gone."""
 
-from heapq import nlargest
+from itertools import chain
 
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core import diagnosis
-from gossipchat.gossip.membership.core.members import MemberRecord
+from gossipchat.gossip.membership.core.members import DeadMember, MemberRecord
 from gossipchat.gossip.membership.core.state import MembershipState, after
 from gossipchat.gossip.membership.core.workload import NEVER
 from gossipchat.gossip.membership.events import Effect, Status
@@ -26,7 +26,7 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
     for member in list(state.members.others()):
         if member.is_live:
             if now - member.persisted_at >= config.persist_interval:
-                effects.append(persist_member(member, now))
+                effects.append(persist_member(state, member, now))
         elif is_long_gone(state, member, now):
             effects += evict_member(state, member)
     return [*effects, after(config.reap_interval, reap)]
@@ -35,7 +35,7 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
 def persist_live_members(state: MembershipState, now: float) -> list[Effect]:
     """Record which members are running, so that the next start tries them first."""
     return [
-        persist_member(member, now)
+        persist_member(state, member, now)
         for member in state.members.others()
         if member.is_live
     ]
@@ -62,28 +62,25 @@ def evict_member(state: MembershipState, member: MemberRecord) -> list[Effect]:
     return unlist_member(state, member.name)
 
 
-def trim_saved_dead(state: MembershipState) -> list[Effect]:
+def trim_saved_dead(state: MembershipState, newcomer: MemberRecord) -> list[Effect]:
     """
     Delete the dead members from disk that a restarted node is least likely to find.
 
-    Those that died last remain, in case this node has just been cut off. So do those
-    that ran for longest, so that short-lived members cannot displace the far side of a
-    long partition. Call this when a member joins, so that a partition alone deletes
-    nothing.
+    Call this when a member joins, so that a partition alone deletes nothing. A
+    restarted node does not ping ephemeral members, so they never displace the others.
     """
     saved = state.saved_dead
     if len(saved) <= MAX_DEPARTED or state.devices is not None:
         return []
-    # Among the members that ran for hours, a later death counts for more.
-    long_run = state.config.persist_interval
-    latest = nlargest(MAX_DEPARTED // 2, saved.values())
-    steadiest = nlargest(
-        MAX_DEPARTED // 2,
-        saved.values(),
-        key=lambda dead: (min(dead.known_for, long_run), dead.died_at),
-    )
-    state.saved_dead = {dead.name: dead for dead in (*steadiest, *latest)}
-    deleted = [name for name in saved if name not in state.saved_dead]
+    ephemeral = [dead for dead in saved.values() if dead.is_ephemeral]
+    room = max(0, MAX_DEPARTED - (len(saved) - len(ephemeral)))
+    surplus = _most_promising_first(state, ephemeral)[room:]
+    if not newcomer.is_ephemeral:
+        durable = [dead for dead in saved.values() if not dead.is_ephemeral]
+        surplus += _most_promising_first(state, durable)[MAX_DEPARTED:]
+    deleted = [dead.name for dead in surplus]
+    for name in deleted:
+        del saved[name]
     for member in state.members.named(deleted):
         # If the member returns, ``reap`` saves it again.
         member.persisted_at = NEVER
@@ -104,7 +101,7 @@ def unlist_member(state: MembershipState, name: NodeName) -> list[Effect]:
     return [events.MemberForgotten(name, member.as_member() if member else None)]
 
 
-def persist_member(member: MemberRecord, now: float) -> Effect:
+def persist_member(state: MembershipState, member: MemberRecord, now: float) -> Effect:
     """Return the effect that saves a member's address for the next start."""
     member.persisted_at = now
     return events.PersistMember(
@@ -115,8 +112,9 @@ def persist_member(member: MemberRecord, now: float) -> Effect:
         left=member.status is Status.LEFT or member.is_leaving,
         route=member.tags.get(ROUTE_TAG, ""),
         # An ephemeral member is only assumed to have left, so others must not be told.
-        status_ltime=0 if _is_ephemeral(member) else member.status_ltime,
-        is_ephemeral=_is_ephemeral(member),
+        status_ltime=0 if member.is_ephemeral else member.status_ltime,
+        is_ephemeral=member.is_ephemeral,
+        is_team_device=state.devices is not None,
     )
 
 
@@ -132,8 +130,23 @@ def _retention(config: MembershipConfig, member: MemberRecord) -> float:
     """Return the seconds for which a dead or departed member stays in the list."""
     has_left = member.status is Status.LEFT
     timeout = config.left_timeout if has_left else config.dead_timeout
-    return min(timeout, EPHEMERAL_TIMEOUT) if _is_ephemeral(member) else timeout
+    return min(timeout, EPHEMERAL_TIMEOUT) if member.is_ephemeral else timeout
 
 
-def _is_ephemeral(member: MemberRecord) -> bool:
-    return member.tags.get(KIND_TAG) == EPHEMERAL_KIND
+def _most_promising_first(
+    state: MembershipState, members: list[DeadMember]
+) -> list[DeadMember]:
+    """Sort dead members by taking turns among three guesses at who is still running."""
+
+    def steadiness(dead: DeadMember) -> tuple[float, float]:
+        # Among the members that ran for hours, a later death counts for more.
+        return (min(dead.known_for, state.config.persist_interval), dead.died_at)
+
+    # This node may have just been cut off.
+    latest = sorted(members, reverse=True)
+    # Short-lived members must not displace the far side of a long partition.
+    steadiest = sorted(members, key=steadiness, reverse=True)
+    # Nor must members that crashed. But a firewall can make a partition look like that.
+    silent_first = sorted(steadiest, key=lambda dead: dead.has_crashed)
+    turns = zip(latest, steadiest, silent_first, strict=True)
+    return list(dict.fromkeys(chain.from_iterable(turns)))

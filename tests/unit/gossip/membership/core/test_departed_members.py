@@ -1,15 +1,20 @@
 """Tests that members that come and go displace neither live nor cut-off members."""
 
+import pytest
+from msgspec.structs import replace
+
 from gossipchat.gossip.membership.events import ForgetMember, PersistMember
 from gossipchat.gossip.membership.extensions.heal import MAX_CANDIDATES
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
 from gossipchat.gossip.membership.remembered import MAX_DEPARTED, worth_remembering
+from gossipchat.gossip.membership.swim.updates import apply_dead
 from gossipchat.gossip.wire.memberlist import Ping
 from gossipchat.gossip.wire.serf import encode_tags
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Harness, alive, dead
 
 CONFIG = b.quiet_config(probe_interval=900.0, reap_interval=15.0)
+EPHEMERAL = encode_tags({KIND_TAG: EPHEMERAL_KIND})
 
 
 def join_and_crash(node: Harness, count: int) -> None:
@@ -40,9 +45,60 @@ def test_crashed_members_are_deleted_from_disk_but_a_cut_off_one_is_not() -> Non
     assert len(saved_names(node)) <= MAX_DEPARTED + 2
 
 
+@pytest.mark.parametrize("far_count", [1, MAX_DEPARTED, 2 * MAX_DEPARTED])
+def test_ephemeral_members_never_displace_a_cut_off_member_on_disk(
+    far_count: int,
+) -> None:
+    """The workers have run for longer than the far side, and die later."""
+    far_side = {f"far{number}" for number in range(far_count)}
+    workers = b.numbered_names(2 * MAX_DEPARTED)
+    node = Harness(CONFIG).start()
+    node.receive(*(alive(name, meta=EPHEMERAL) for name in workers))
+    node.advance(10)
+    node.receive(*map(alive, sorted(far_side)))
+    node.receive(*map(dead, sorted(far_side)))
+    node.advance(10)
+    node.receive(*map(dead, workers))
+
+    node.receive(alive(BOB, meta=EPHEMERAL))
+
+    assert far_side <= saved_names(node)
+    assert len(saved_names(node) - {BOB}) == max(far_count, MAX_DEPARTED)
+
+
+def test_steady_members_that_crashed_do_not_displace_one_that_fell_silent() -> None:
+    workers = b.numbered_names(2 * MAX_DEPARTED)
+    node = Harness(CONFIG).start()
+    node.receive(*map(alive, workers), alive(BOB))
+    node.advance(10)
+    node.receive(dead(BOB))
+    node.advance(10)
+    for name in workers:
+        apply_dead(node.membership.state, dead(name), node.now, crash_confirmed=True)
+
+    node.receive(alive(EVE))
+
+    assert BOB in saved_names(node)
+    assert len(saved_names(node) - {EVE}) == MAX_DEPARTED
+
+
+@pytest.mark.parametrize("have_workers_left", [False, True])
+def test_ephemeral_members_do_not_displace_one_that_left_with_its_data(
+    have_workers_left: bool,
+) -> None:
+    durable = b.stored(BOB, left=True)
+    workers = [
+        replace(b.stored(name, left=have_workers_left), is_ephemeral=True, wall_ms=1)
+        for name in b.numbered_names(2 * MAX_DEPARTED)
+    ]
+
+    assert durable in worth_remembering([*workers, durable])
+    assert durable in worth_remembering([*workers, durable], limit=MAX_DEPARTED)
+
+
 def test_members_that_leave_do_not_displace_a_live_ephemeral_one_on_disk() -> None:
     node = Harness(CONFIG).start()
-    node.receive(alive(BOB, meta=encode_tags({KIND_TAG: EPHEMERAL_KIND})))
+    node.receive(alive(BOB, meta=EPHEMERAL))
     (worker,) = node.effects.of(PersistMember)
     left = [b.stored(name, left=True) for name in b.numbered_names(MAX_DEPARTED)]
 

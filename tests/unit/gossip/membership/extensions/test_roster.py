@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.types import NodeName
+from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.effects import RequestRejected, WantLink
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.admission import MAX_NAMES_PER_DEVICE
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.extensions.heal import REMOVED_DIAL_INTERVAL
+from gossipchat.gossip.membership.remembered import MAX_DEPARTED, worth_remembering
 from gossipchat.gossip.membership.swim.updates import DEFERRED_CLAIM_TTL
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.frames import Claims
@@ -28,6 +29,7 @@ from tests.unit.gossip.membership.builders import (
     key_of,
     listed,
     local_node,
+    numbered_names,
     private_key_of,
     serf,
     signed_alive,
@@ -69,6 +71,19 @@ def restarted_with(*names: str, roster: TeamRoster) -> Harness:
 
 def alias(name: str, of: str, incarnation: int = 1) -> Alive:
     return alive(name, incarnation, meta=signed_meta(name, private_key_of(of)))
+
+
+def test_every_device_is_remembered_however_many_have_left() -> None:
+    names = numbered_names(MAX_DEPARTED + 1)
+    node = Harness(MembershipConfig(), roster=roster_of(*names)).start()
+    for port, name in enumerate(names, start=1):
+        address = Address("10.2.0.1", port)
+        node.receive(alive(name, address=address, meta=signed_meta(name)))
+
+    effects = node.receive(*(dead(name, by=name) for name in names))
+
+    remembered = worth_remembering(effects.of(events.PersistMember))
+    assert [member.name for member in remembered] == names
 
 
 @pytest.mark.promise("team-members")
