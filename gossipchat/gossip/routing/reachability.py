@@ -546,17 +546,17 @@ def handle_new_address(
     )
     if has_tester and not state.is_relayed:
         state.previous_address = advertised
-        effects.append(after(MAX_ANNOUNCEMENT_DELAY, _announce_untested, address))
+        effects.append(after(MAX_ANNOUNCEMENT_DELAY, _announce_untested, now))
     else:
         state.previous_address = None
     return [*effects, *state.announce(), *suspect_move(state, now)]
 
 
 def _announce_untested(
-    state: RoutingState, address: Address, now: float
+    state: RoutingState, moved_at: float, now: float
 ) -> list[Effect]:
-    if address != state.local_address:
-        return []
+    if moved_at != state.moved_at:
+        return []  # The host has moved again, if only away and back.
     state.previous_address = None
     return state.announce()
 

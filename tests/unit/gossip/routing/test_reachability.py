@@ -503,12 +503,16 @@ def test_ack_with_a_malformed_or_unrelated_payload_is_not_a_testers_reply() -> N
         assert decode_reply(Ack(1, payload)) is None
 
 
-def test_second_new_address_is_not_announced_by_the_timeout_of_the_first() -> None:
+@pytest.mark.parametrize("first_host", ["192.168.1.30", "192.168.1.31"])
+def test_later_address_is_not_announced_by_the_timeout_of_the_first(
+    first_host: str,
+) -> None:
     node = node_in_office()
     second = Address("192.168.1.31", 7946)
-    node.handle(AddressChanged(Address("192.168.1.30", 7946)))
+    node.handle(AddressChanged(Address(first_host, 7946)))
     node.advance(MAX_ANNOUNCEMENT_DELAY / 2)
 
+    node.handle(AddressChanged(Address("192.168.1.32", 7946)))
     node.handle(AddressChanged(second))
 
     assert not node.advance(MAX_ANNOUNCEMENT_DELAY * 0.75).of(AddressChanged)

@@ -188,6 +188,30 @@ def test_member_that_rejoins_and_stays_silent_is_dead_if_its_leave_was_older(
     assert node.status(BOB) is expected
 
 
+@pytest.mark.parametrize(
+    "first_run",
+    [
+        pytest.param([], id="unseen"),
+        pytest.param([b.serf(LeaveIntent(7, BOB))], id="only-its-leave-seen"),
+        pytest.param(
+            [alive(BOB, 2), b.serf(LeaveIntent(7, BOB)), dead(BOB, 2, by=BOB)],
+            id="seen",
+        ),
+    ],
+)
+def test_timeout_of_an_earlier_rejoin_does_not_fail_a_later_one(
+    first_run: list[Message],
+) -> None:
+    node = b.idle_node(BOB)
+    node.receive(LEAVE_INTENT, dead(BOB, by=BOB), NEWER_JOIN_INTENT, *first_run)
+    node.advance(REJOIN_TIMEOUT - 1)
+
+    node.receive(b.serf(JoinIntent(ltime=8, node=BOB)))
+
+    assert node.status_after(REJOIN_TIMEOUT - 1, BOB) is Status.LEFT
+    assert node.status_after(3, BOB) is Status.DEAD
+
+
 @pytest.mark.parametrize(("prune", "expected"), [(False, Status.LEFT), (True, None)])
 def test_forced_leave_applies_to_a_dead_member_and_is_gossiped(
     prune: bool, expected: Status | None
