@@ -13,6 +13,7 @@ import pytest
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.membership.events import (
+    FellBehind,
     OpenStream,
     PacketReceived,
     PacketRejected,
@@ -37,7 +38,11 @@ from gossipchat.member.net.connections import MAX_REPORTS_PER_SECOND
 from gossipchat.member.net.newcomers import MAX_WAIT
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.net.streams import PROGRESS_BYTES
-from gossipchat.member.net.transport import GUARANTEED_REPLIES, UdpPort
+from gossipchat.member.net.transport import (
+    GUARANTEED_REPLIES,
+    MAX_DISCARD_SECONDS,
+    UdpPort,
+)
 from tests.integration.harness import (
     IPV4,
     IPV6,
@@ -319,6 +324,93 @@ class PacketTests(TransportTestCase):
 
         bob.send_packet(alice.address, [encode(PING)])
         self.assertEqual(bob.counters["packets.sent"], GUARANTEED_REPLIES + 1)
+
+
+class BacklogTests(TransportTestCase):
+    """Linux's default receive buffer holds about 250 datagrams, so these send fewer."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.alice = self.start_transport(KEY)
+        self.bob = self.start_transport(KEY)
+
+    def send(self, count: int, sender: RecordingTransport | None = None) -> None:
+        for _ in range(count):
+            (sender or self.alice).send_packet(self.bob.address, [encode(PING)])
+
+    def spend_on_each_packet(self, seconds: float) -> None:
+        def spend(event: PacketReceived) -> None:
+            self.reactor.now += seconds
+
+        self.bob.handlers[PacketReceived] = spend
+
+    def test_slow_reader_discards_its_backlog_and_then_reads_new_packets(self) -> None:
+        self.spend_on_each_packet(0.05)
+        self.send(200)
+
+        (event,) = self.bob.wait_for(FellBehind)
+
+        self.assertTrue(event.discards)
+        read = len(self.bob.emitted(PacketReceived))
+        self.assertEqual(self.bob.counters["packets.discarded"], 200 - read)
+        self.alice.send_packet(self.bob.address, [encode(ACK)])
+        latest = self.bob.wait_for(PacketReceived, read + 1)[-1]
+        self.assertEqual(latest.messages, (ACK,))
+
+    def test_fast_reader_loses_nothing_in_a_burst_of_several_seconds(self) -> None:
+        self.spend_on_each_packet(0.001)
+        self.send(100)
+
+        for sent in range(100, 3000, 50):
+            self.bob.wait_for(PacketReceived, sent - 50)
+            self.send(50)
+
+        self.bob.wait_for(PacketReceived, 3000)
+        self.assertTrue(self.bob.emitted(FellBehind))
+
+    def test_pause_in_the_middle_of_a_burst_loses_nothing(self) -> None:
+        self.spend_on_each_packet(0.001)
+        self.send(200)
+        self.bob.wait_for(PacketReceived, 20)
+
+        self.reactor.now += 60
+
+        self.bob.wait_for(PacketReceived, 200)
+        self.assertFalse(self.bob.has_emitted(FellBehind))
+
+    def test_slow_reader_that_empties_its_socket_loses_nothing(self) -> None:
+        self.spend_on_each_packet(0.05)
+
+        for burst in range(1, 20):
+            self.send(10)
+            self.bob.wait_for(PacketReceived, 10 * burst)
+
+        self.assertFalse(self.bob.has_emitted(FellBehind))
+
+    def test_strangers_flood_does_not_make_a_slow_reader_discard_packets(self) -> None:
+        stranger = self.start_transport(OTHER_KEY)
+        self.spend_on_each_packet(0.1)
+
+        for _ in range(50):
+            self.send(3, stranger)
+            self.send(1)
+
+        self.bob.wait_for(PacketReceived, 50)
+        self.assertTrue(self.bob.emitted(FellBehind))
+
+    def test_discarding_ends_in_time_although_the_socket_never_empties(self) -> None:
+        reactor = self.reactor
+
+        class EndlessSocket(socket.socket):
+            def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, object]:
+                reactor.now += 0.125
+                return b"", IPV4
+
+        udp = EndlessSocket(socket.AF_INET, socket.SOCK_DGRAM)
+        port = UdpPort(cast(INodeReactor, reactor), udp, lambda data, source: None)
+        reactor.cleanups.callback(port.close)
+
+        self.assertEqual(port.discard(), MAX_DISCARD_SECONDS / 0.125)
 
 
 class StreamTests(TransportTestCase):

@@ -124,7 +124,7 @@ class Ack(GoStruct, frozen=True, tag=2):
 
     seq_no: U32
     payload: go.Payload = None
-    """Serf's network coordinate. Relayed acks and acks over TCP have no payload."""
+    """Serf's network coordinate, in a direct ack over UDP."""
 
 
 class Nack(GoStruct, frozen=True, tag=11):

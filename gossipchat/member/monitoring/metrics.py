@@ -292,6 +292,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         drops["undecodable"] = sum(
             self.traffic[f"{kind}.dropped"] for kind in ("packets", "streams", "frames")
         )
+        if self.traffic["packets.discarded"]:
+            drops["overloaded"] = self.traffic["packets.discarded"]
         if self.traffic["routed_frames.dropped"]:
             drops["routed_link_full"] = self.traffic["routed_frames.dropped"]
         for outcome in ("dropped", "denied", "rate_limited", "failed"):

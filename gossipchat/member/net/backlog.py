@@ -11,9 +11,9 @@ from gossipchat.gossip.membership.events import FellBehind
 BACKLOG_SECONDS = 1.0
 """Seconds of reading without emptying the socket after which a node is behind."""
 
-MAX_COUNTED_GAP = BACKLOG_SECONDS / 2
-"""Maximum seconds that count between two reads. A single pause or sleep says nothing
-about how fast the node can read."""
+MAX_COUNTED_GAP = 0.25
+"""Maximum seconds that count between two reads. A pause or a costly datagram says
+little about how fast the node can read."""
 
 SUFFICIENT_RATE = 500
 """Datagrams per second at which a node discards nothing. That is far more than late

@@ -21,7 +21,11 @@ class BusyHost:
         self.host = Host(Network(self.scheduler), "busy")
         self.host.run(Process())
         self.handled: list[str] = []
-        self.cpu = Cpu(self.host, on_stall=lambda gap: self.handled.append("stall"))
+        self.cpu = Cpu(
+            self.host,
+            on_stall=lambda gap: self.handled.append("stall"),
+            on_backlog=lambda event: self.handled.append("backlog"),
+        )
         self.cpu.share = 0.01
 
     def shake_hands(self) -> None:
@@ -57,6 +61,16 @@ def test_late_timers_cause_one_stall_after_the_buffered_datagrams_are_read() -> 
 
     assert busy.handled == ["handshake", *["datagram"] * 256, "stall", "timer", "timer"]
     assert busy.cpu.dropped_datagrams == 44
+
+
+def test_slow_process_discards_its_backlog_of_datagrams() -> None:
+    busy = BusyHost()
+    for _ in range(100):
+        busy.cpu.add_datagram(busy.shake_hands, size=100)
+
+    busy.scheduler.run_until(60)
+
+    assert busy.handled == [*["handshake"] * 5, "backlog"]
 
 
 def test_node_with_a_limited_cpu_survives_a_pause_and_a_restart() -> None:

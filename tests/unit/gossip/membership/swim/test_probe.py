@@ -445,13 +445,15 @@ def test_node_expects_probes_from_the_next_ring_predecessor_if_one_is_suspected(
 # --- Warnings about network problems --------------------------------------------------
 
 
-def ack_probes(node: Harness, transports: list[str]) -> b.Effects:
+def ack_probes(
+    node: Harness, transports: list[str], payload: bytes | None = None
+) -> b.Effects:
     """Have Bob ack one probe over each given transport, and return all the effects."""
     node.effects.clear()
     for transport in transports:
         (tcp_ping,) = node.advance(0.6).of(OpenStream)
         assert isinstance(tcp_ping.message, Ping)
-        ack = Ack(tcp_ping.message.seq_no)
+        ack = Ack(tcp_ping.message.seq_no, payload)
         if transport == "udp":
             node.receive(ack)
         else:
@@ -477,6 +479,39 @@ def test_member_that_acks_only_over_tcp_stays_alive_and_causes_one_warning() -> 
     # A leaving member may simply have closed its UDP port first.
     node.receive(b.serf(LeaveIntent(3, BOB)))
     assert not ack_probes(node, ["tcp"] * 5).warnings()
+
+
+def tcp_ack_of(node: Harness) -> Ack:
+    request = events.StreamReceived("stream", b.address_of(BOB), Ping(1, b.ME))
+    (response,) = node.handle(request).of(events.RespondOnStream)
+    assert isinstance(response.message, Ack)
+    return response.message
+
+
+def test_backlog_at_either_end_is_not_reported_as_blocked_udp() -> None:
+    overloaded, _ = start_probing(BOB)
+    observer, _ = start_probing(BOB)
+
+    overloaded.handle(events.FellBehind(seconds=1, discards=False))
+
+    assert not ack_probes(overloaded, ["tcp"] * 5).warnings()
+    payload = tcp_ack_of(overloaded).payload
+    assert not ack_probes(observer, ["tcp"] * 5, payload).warnings()
+
+    assert ack_probes(overloaded, ["tcp"] * 15).warnings()
+    payload = tcp_ack_of(overloaded).payload
+    assert ack_probes(observer, ["tcp"] * 5, payload).warnings()
+
+
+def test_udp_ack_that_is_too_late_for_its_probe_shows_that_udp_works() -> None:
+    node, _ = start_probing(BOB)
+
+    for _ in range(5):
+        effects = ack_probes(node, ["tcp"])
+        assert not effects.warnings()
+        (tcp_ping,) = effects.of(OpenStream)
+        assert isinstance(tcp_ping.message, Ping)
+        node.receive(Ack(tcp_ping.message.seq_no))
 
 
 @pytest.mark.parametrize(
@@ -540,6 +575,21 @@ def test_late_ack_causes_no_suspicion_if_every_relay_is_congested(
     node.handle(events.RelayCongested(seconds=0.5, has_detour=has_detour))
 
     assert node.status_after(1.5, ping.node) is expected
+
+
+@pytest.mark.parametrize(
+    ("discards", "expected"), [(True, Status.ALIVE), (False, Status.SUSPECT)]
+)
+def test_open_probe_accuses_nobody_if_its_ack_may_have_been_discarded(
+    discards: bool, expected: Status
+) -> None:
+    node, ping = start_probing(BOB, EVE)
+    node.advance(0.7)
+
+    node.handle(events.FellBehind(seconds=1, discards=discards))
+
+    assert node.status_after(3, ping.node) is expected
+    node.advance_until(ping.node, Status.DEAD, limit=120)
 
 
 def test_node_probes_less_often_while_one_of_its_relays_is_congested() -> None:
