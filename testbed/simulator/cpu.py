@@ -14,7 +14,10 @@ from functools import partial
 from gossipchat.gossip.membership.events import FellBehind
 from gossipchat.member.driver import STALL_THRESHOLD
 from gossipchat.member.net.backlog import Backlog
-from gossipchat.member.net.transport import MAX_DATAGRAMS_PER_TURN
+from gossipchat.member.net.transport import (
+    MAX_DATAGRAMS_PER_TURN,
+    MAX_UNINTERRUPTED_SECONDS,
+)
 from testbed.simulator.host import UDP_BUFFER_BYTES, Callback, Host, buffer_space
 from testbed.simulator.work import CPU_SECONDS, Work
 
@@ -176,7 +179,8 @@ class Cpu:
             self._last_stall_ended_at = now
             self.stalls += 1
             self.stalled_seconds += lateness
-            while self._datagrams:
+            allowance = max(TIME_SLICE, MAX_UNINTERRUPTED_SECONDS * self.share)
+            while self._datagrams and self._used_in_slice < allowance:
                 self._read_datagram()
             self._on_stall(lateness)
         callback()

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from gossipchat.gossip.effects import WarningRaised
 from gossipchat.member.driver import STALL_THRESHOLD
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.cpu import Cpu
@@ -11,6 +12,13 @@ from testbed.simulator.host import Host, Process
 from testbed.simulator.network import Network
 from testbed.simulator.scheduler import Scheduler
 from testbed.simulator.work import CPU_SECONDS, Work
+from tests.simulation.builders import (
+    DEAD,
+    SUSPECT,
+    members_reported_as,
+    nodes_notified_of,
+    seeds,
+)
 
 
 class BusyHost:
@@ -94,3 +102,24 @@ def test_node_with_a_limited_cpu_survives_a_pause_and_a_restart() -> None:
     assert cluster.membership_converged()
     for name in names:
         assert [text for _, text in cluster.nodes[name].history()] == ["hello"]
+
+
+@pytest.mark.full
+@pytest.mark.promise("detection")
+@seeds(5, in_ci=1)
+def test_starved_member_catches_up_and_nobody_blames_the_network(seed: int) -> None:
+    cluster = SimulatedCluster(seed)
+    cluster.start_converged(16, with_chat=False)
+    cluster.run(10)
+    cpu = cluster.limit_cpu("n5", 0.001)
+    cluster.run(20)
+
+    cpu.share = 0.025
+    cluster.run(30)
+    recovered_at = cluster.scheduler.now
+    cluster.run(30)
+
+    assert cluster.membership_converged()
+    assert not members_reported_as(cluster, SUSPECT, since=recovered_at)
+    assert members_reported_as(cluster, DEAD) <= {"n5"}
+    assert not nodes_notified_of(cluster, WarningRaised)
