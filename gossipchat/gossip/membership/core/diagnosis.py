@@ -58,14 +58,9 @@ OVERLOADED_PAYLOAD = b"overloaded"
 """The payload of an overloaded node's acks over TCP."""
 
 
-def is_overloaded(state: MembershipState, now: float) -> bool:
-    """Return whether this node has recently had a backlog of datagrams."""
-    return now < state.symptoms.behind_at + OVERLOAD_PERIOD
-
-
 def tcp_ack(state: MembershipState, seq_no: int, now: float) -> Ack:
     """Build the ack for a TCP ping, which says if a backlog delays our other acks."""
-    if is_overloaded(state, now):
+    if _is_overloaded(state, now):
         return Ack(seq_no=seq_no, payload=OVERLOADED_PAYLOAD)
     return Ack(seq_no=seq_no)
 
@@ -74,7 +69,7 @@ def record_tcp_only_ack(
     state: MembershipState, probe: ProbeRound, now: float
 ) -> list[Effect]:
     """Record that a member acked a probe over TCP, but that all UDP pings failed."""
-    if probe.is_target_overloaded or is_overloaded(state, now):
+    if probe.is_target_overloaded or _is_overloaded(state, now):
         return []
     name = probe.name
     member = state.members.get(name)
@@ -173,6 +168,8 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     # With a wrong address, the others would all seem alive. Bad Wi-Fi cuts both ways.
     if _has_just_lost_contact(state, now):
         return []
+    if _is_overloaded(state, now):
+        return []  # This node has not answered in time, so its address is not to blame.
     symptoms = state.symptoms
     if any(now - time < SAME_DEATH_PERIOD for time in symptoms.own_death_times):
         return []
@@ -216,6 +213,10 @@ def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
             )
         )
     ]
+
+
+def _is_overloaded(state: MembershipState, now: float) -> bool:
+    return now < state.symptoms.behind_at + OVERLOAD_PERIOD
 
 
 def _has_just_lost_contact(state: MembershipState, now: float) -> bool:

@@ -11,9 +11,11 @@ from gossipchat.base.errors import StorageError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.base.warnings import NO_RELAY
-from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.core.diagnosis import OVERLOAD_PERIOD
+from gossipchat.gossip.membership.events import FellBehind, Status
 from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
+from gossipchat.gossip.routing.events import UdpChanged
 from gossipchat.member.health import Health
 from gossipchat.member.monitoring.warning_list import WarningList
 from gossipchat.node.machines import CHAT
@@ -99,6 +101,19 @@ def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
     assert reconnecting.warnings == ()
     assert [each.code for each in without_relay if each.is_critical] == ["no_relay"]
     assert node.member.warnings.list() == ()
+
+
+def test_backlog_is_reported_as_overload_and_hides_blocked_udp(node: FakeNode) -> None:
+    request_status(node)
+    health = Health(node.member, joining=MagicMock(), storage=node.storage)
+    warnings = node.member.warnings
+    warnings.handle_event(UdpChanged(is_blocked=True))
+
+    health.handle_network_event(FellBehind(seconds=1, discards=True))
+
+    assert [each.code for each in warnings.list()] == ["overloaded"]
+    node.clock.advance(OVERLOAD_PERIOD)
+    assert [each.code for each in warnings.list()] == ["udp_blocked"]
 
 
 def test_status_reports_dead_members(

@@ -155,6 +155,17 @@ def test_deaths_during_losses_of_contact_in_both_directions_cause_no_warning(
     assert not node.effects.warnings()
 
 
+def test_overloaded_node_does_not_blame_its_address_for_being_declared_dead() -> None:
+    node = b.idle_node(BOB)
+
+    for _ in range(5):
+        node.advance(15)
+        node.handle(events.FellBehind(seconds=1, discards=True))
+        node.receive(dead(ME, node.member(ME).incarnation))
+
+    assert not node.effects.warnings()
+
+
 def test_several_reports_of_a_death_after_one_reconnection_cause_no_warning() -> None:
     node = repeatedly_listed_as(State.DEAD, times=5, interval=0.5)
 
