@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Literal, ParamSpec, Self, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -263,7 +264,7 @@ class AsyncCluster(ThreadedCluster):
 
     def _iterate(self, source: Watchers[T] | PagedSource[T]) -> AsyncSubscription[T]:
         return AsyncSubscription(
-            source.add,
+            partial(self._follow_until_sigterm, source),
             self._lifecycle.stop_notice,
             self._requester(source),
             self._check_process,

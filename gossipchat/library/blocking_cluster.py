@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Literal, ParamSpec, Self, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -39,7 +40,7 @@ class Cluster(ThreadedCluster):
     Otherwise it leaves when the program exits. After a fork, the member stays in the
     process that started it, and using it in the child raises ``ForkedError``.
 
-    Each callback and query handler runs on a separate thread. The member logs to the
+    Each callback and query handler has one thread of its own. The member logs to the
     ``gossipchat`` logger of Python's ``logging``.
     """
 
@@ -437,7 +438,7 @@ class Cluster(ThreadedCluster):
 
     def _iterate(self, source: Watchers[T] | PagedSource[T]) -> Subscription[T]:
         return Subscription(
-            source.add,
+            partial(self._follow_until_sigterm, source),
             self._lifecycle.stop_notice,
             self._requester(source),
             self._check_process,

@@ -6,13 +6,13 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from msgspec import Struct
-from twisted.logger import Logger
+from twisted.logger import Logger, LogLevel
 
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.core.serf_state import MAX_INCOMING_QUERIES
-from gossipchat.library.subscriptions import CallbackQueue
+from gossipchat.library.subscriptions import CallbackQueue, StopNotice
 from gossipchat.member.async_utils import Unsubscribe, deferred
 
 log = Logger()
@@ -91,7 +91,11 @@ class QueryDispatcher:
                     f"the handler must return bytes or None, not {short_repr(response)}"
                 )
         except Exception:
-            log.failure("the handler for query {name!r} failed", name=query.name)
+            log.failure(
+                "the handler for query {name!r} failed",
+                level=LogLevel.error,
+                name=query.name,
+            )
         finally:
             registration.unfinished -= 1
             if not registration.unfinished:
@@ -105,17 +109,21 @@ class HandlerRunner:
     Args:
         handler: The program's handler.
         get_loop: Returns the event loop on which each query becomes a task. With None,
-            the queries are handled one at a time on a separate thread.
+            the queries are handled one at a time, always on the same thread.
+        stop_notice: Ends that thread, like ``finish``.
     """
 
     def __init__(
         self,
         handler: QueryHandler,
         get_loop: Callable[[], asyncio.AbstractEventLoop | None],
+        stop_notice: StopNotice,
     ) -> None:
         self._handler = handler
         self._get_loop = get_loop
-        self._queue = CallbackQueue(self._run_in_thread, get_loop=lambda: None)
+        self._queue = CallbackQueue(
+            self._run_in_thread, get_loop=lambda: None, stop_notice=stop_notice
+        )
 
     def submit(self, query: IncomingQuery) -> Future[Response]:
         """Start handling a query, and return a future for the handler's response."""
@@ -128,6 +136,10 @@ class HandlerRunner:
         else:
             response = asyncio.run_coroutine_threadsafe(self._run(query), loop)
         return response
+
+    def finish(self) -> None:
+        """End the handler's thread once it has handled the queries that are waiting."""
+        self._queue.finish()
 
     async def _run(self, query: IncomingQuery) -> Response:
         response = self._handler(query)

@@ -55,12 +55,6 @@ class Watchers(Generic[T]):
         self._watchers[unsubscribe] = watcher
         return unsubscribe
 
-    def copy(self) -> "Watchers[T]":
-        """Return the present watchers, as a list that later changes do not affect."""
-        copy: Watchers[T] = Watchers()
-        copy._watchers = self._watchers.copy()
-        return copy
-
     def notify(self, value: T) -> None:
         """
         Call every watcher with a value.

@@ -82,6 +82,7 @@ class KeyWatch:
         """The keys that the reader believes to have a value."""
         self._has_started = False
         self._is_wanted = False
+        self._on_finished: Callable[[], None] | None = None
         # The reader may write to the store, so it is never called from inside an event.
         self._delivery = CoalescedCall(reactor, self._deliver)
 
@@ -105,7 +106,18 @@ class KeyWatch:
         self._is_wanted = True
         self._schedule()
 
+    def finish(self, on_finished: Callable[[], None]) -> None:
+        """
+        Ignore further changes, and call a function once the reader has had the rest.
+
+        The rest includes the current values. Call this on the reactor.
+        """
+        self._on_finished = on_finished
+        self._schedule()
+
     def _note_changes(self, keys: Iterable[str]) -> None:
+        if self._on_finished is not None:
+            return
         for key in keys:
             if key.startswith(self._prefix):
                 self._pending[key] = None
@@ -120,7 +132,7 @@ class KeyWatch:
         self._schedule()
 
     def _schedule(self) -> None:
-        if self._is_wanted and self._pending:
+        if self._is_wanted and (self._pending or self._on_finished is not None):
             self._delivery.schedule(0)
 
     def _deliver(self) -> None:
@@ -137,3 +149,5 @@ class KeyWatch:
             self._is_wanted = False
         for change in page:
             self._readers.notify(change)
+        if self._on_finished is not None and not self._pending:
+            self._on_finished()

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from twisted.application.service import MultiService
 from twisted.internet.defer import gatherResults
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from gossipchat import (
     BroadcastMessage,
@@ -334,10 +335,22 @@ class MessagingTests(IntegrationTestCase):
         bob = await self.start_member("bob", alice, broadcasts=True, data=data)
         gaps: list[PositionError] = []
         received: list[BroadcastMessage] = []
-        bob.subscribe_broadcasts(received.append, since=position, on_gap=gaps.append)
-        with self.raises(PositionError, "may be missing"):
-            await anext(bob.broadcasts(since=position))
-        await wait_until(lambda: gaps)
+
+        def reload_state(error: PositionError) -> None:
+            gaps.append(error)
+            raise ValueError
+
+        with capturedLogs() as events:
+            bob.subscribe_broadcasts(
+                received.append, since=position, on_gap=reload_state
+            )
+            with self.raises(PositionError, "may be missing"):
+                await anext(bob.broadcasts(since=position))
+            await wait_until(lambda: gaps)
+        (logged,) = (event for event in events if "log_failure" in event)
+        self.assertIn("reload_state raised an exception", formatEvent(logged))
+        self.assertIs(logged["log_level"], LogLevel.error)
+        self.flushLoggedErrors(ValueError)
         await alice.broadcast(b"later")
 
         await wait_until(lambda: received)

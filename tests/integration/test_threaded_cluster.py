@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from logging.handlers import QueueHandler
 from pathlib import Path
 from queue import Queue
@@ -20,7 +21,9 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import AsyncCluster, Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import RefusedError, UsageError, WaitTimeoutError
-from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
+from gossipchat.gossip.membership.events import PacketReceived
+from gossipchat.gossip.wire.memberlist import Suspect
+from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
 from twisted import __version__ as twisted_version
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
@@ -223,6 +226,14 @@ class ThreadedTestCase(IntegrationTestCase):
         cluster.joined()
         return cluster
 
+    def capture_warnings(self) -> "Queue[logging.LogRecord]":
+        records: Queue[logging.LogRecord] = Queue()
+        handler = QueueHandler(records)
+        handler.setLevel(logging.WARNING)
+        logging.getLogger("gossipchat").addHandler(handler)
+        self.addCleanup(logging.getLogger("gossipchat").removeHandler, handler)
+        return records
+
     def call_from_log_observer(
         self, calls: Sequence[Callable[[], object]]
     ) -> Queue[object]:
@@ -283,6 +294,27 @@ class BlockingTests(ThreadedTestCase):
         self.assertFalse(any(bob.owns(job) for job in jobs))
         alice.leave()
         self.assertEqual(list(changes), [])
+
+    def test_abort_stops_the_member_without_announcing_a_leave(self) -> None:
+        alice = self.start("alice")
+        bob = self.start("bob", alice)
+        carol = AsyncCluster(name="carol", seeds=[str(alice.address)])
+        asyncio.run(carol.start())
+        asyncio.run(carol.joined())
+        changes = watch(alice)
+
+        for name, member, abort in [
+            ("bob", bob, bob.abort),
+            ("carol", carol, lambda: asyncio.run(carol.abort())),
+        ]:
+            address = member.address
+            abort()
+
+            with self.raises(UsageError, "has stopped"):
+                member.members()
+            with self.assertRaises(ConnectionRefusedError):
+                socket.create_connection((address.host, address.port)).close()
+            self.assertIs(next_change(changes, name), ChangeKind.FAILED)
 
     def test_member_keeps_working_while_a_callback_blocks(self) -> None:
         """The query handler also shows that a handler can use the blocking API."""
@@ -356,7 +388,7 @@ class BlockingTests(ThreadedTestCase):
     ) -> None:
         cluster = Cluster(name="alice")
         changes = cluster.changes()
-        calls = [cluster.leave, cluster.members, cluster.joined, changes.__next__]
+        calls = [cluster.leave, cluster.status, cluster.joined, changes.__next__]
         errors = self.call_from_log_observer(calls)
 
         cluster.start()
@@ -402,7 +434,7 @@ class BlockingTests(ThreadedTestCase):
 
         first.leave()
         self.assertEqual(next_name(), "web")
-        second.members()  # Wait for the end of the turn in which the name changed.
+        self.assertEqual([each.name for each in second.members()], ["seed", "web"])
         owners = {second.owner(str(number)) for number in range(100)}
         self.assertEqual(owners, {"seed", "web"})
 
@@ -478,13 +510,16 @@ class BlockingTests(ThreadedTestCase):
 
 
 class JoiningTests(ThreadedTestCase):
-    def capture_warnings(self) -> "Queue[logging.LogRecord]":
-        records: Queue[logging.LogRecord] = Queue()
-        handler = QueueHandler(records)
-        handler.setLevel(logging.WARNING)
-        logging.getLogger("gossipchat").addHandler(handler)
-        self.addCleanup(logging.getLogger("gossipchat").removeHandler, handler)
-        return records
+    def test_member_without_a_key_is_told_about_both_shared_keys_and_teams(
+        self,
+    ) -> None:
+        seed = self.start("seed", keyring=["AAECAwQFBgcICQoLDA0ODw=="])
+
+        with (
+            Cluster(seeds=[str(seed.address)]) as stranger,
+            self.raises(RefusedError, "keyring=.*team.*invite"),
+        ):
+            stranger.join()
 
     def test_member_without_other_seeds_owns_every_key_once_started(self) -> None:
         address = f"127.0.0.1:{unused_port()}"
@@ -556,7 +591,181 @@ class JoiningTests(ThreadedTestCase):
         self.assertEqual(names.get(timeout=WAIT_TIMEOUT), "deploy")
 
 
+class ReadTests(ThreadedTestCase):
+    def test_plain_calls_return_while_the_members_thread_is_blocked(self) -> None:
+        """The thread waits for a log handler's lock, as it does for a `__repr__`."""
+        alice = self.start("alice", data=self.make_directory(), broadcasts=True)
+        store = alice.kv()
+        is_blocked = threading.Event()
+        release = threading.Event()
+        self.addCleanup(release.set)
+
+        def block() -> None:
+            is_blocked.set()
+            release.wait(WAIT_TIMEOUT)
+            is_blocked.clear()
+
+        alice._call_soon(block)
+        self.assertTrue(is_blocked.wait(WAIT_TIMEOUT))
+
+        self.assertEqual([each.name for each in alice.members()], [alice.name])
+        self.assertEqual(alice.owner("job"), "alice")
+        self.assertTrue(alice.owns("job"))
+        self.assertEqual((store.get("key"), store.items()), (None, []))
+        for iterate in (alice.changes, alice.events, store.watch):
+            iterate().stop()
+        alice.broadcasts(since=0).stop()
+        for subscribe in (alice.subscribe, alice.subscribe_broadcasts, store.subscribe):
+            subscribe(print)()
+        self.assertTrue(is_blocked.is_set())
+
+    def test_members_shows_new_tags_at_once_and_before_the_callback(self) -> None:
+        alice = self.start("alice")
+        shown: Queue[str] = Queue()
+        alice.subscribe(lambda _: shown.put(alice.members()[0].tags["n"]))
+
+        for number in map(str, range(20)):
+            alice.set_tags({"n": number})
+
+            self.assertEqual(alice.members()[0].tags["n"], number)
+            self.assertEqual(shown.get(timeout=WAIT_TIMEOUT), number)
+
+    def test_changing_the_result_of_members_does_not_affect_the_next(self) -> None:
+        alice = self.start("alice", tags={"role": "web"})
+
+        alice.members()[0].tags.clear()
+
+        self.assertEqual(alice.members()[0].tags["role"], "web")
+
+    async def test_members_follows_what_is_not_reported_as_a_change(self) -> None:
+        """These are round-trip times, incarnations, and the members of the last run."""
+        data = self.make_directory()
+        fast = {"membership": {"probe_interval": 0.1, "probe_timeout": 0.05}}
+        alice = await self.start_member("alice", data=data, overrides=fast)
+        bob = await self.start_member("bob", alice, data=self.make_directory())
+        await wait_until(lambda: alice.members()[1].rtt is not None)
+        incarnation = bob.members()[1].incarnation
+
+        running = bob._running()
+        rumor = Suspect(incarnation=incarnation, node=bob.name, by=alice.name)
+        running.driver.feed(PacketReceived(source=alice.address, messages=(rumor,)))
+
+        for member in (bob, alice):
+            await wait_until(
+                lambda member=member: member.members()[1].incarnation > incarnation  # type: ignore[misc]
+            )
+        await bob.abort()
+        await alice.leave()
+        restarted = await self.start_member("alice", data=data)
+        self.assertEqual([each.name for each in restarted.members()], ["alice", "bob"])
+
+
+class CallbackThreadTests(ThreadedTestCase):
+    def test_each_callback_keeps_one_thread_until_its_member_stops(self) -> None:
+        alice = self.start("alice", data=self.make_directory(), broadcasts=True)
+        store = alice.kv()
+        sources: list[tuple[Callable[[Any], object], Callable[[str], object]]] = [
+            (alice.subscribe, lambda text: alice.set_tags({"n": text})),
+            (alice.subscribe_events, alice.event),
+            (alice.subscribe_broadcasts, lambda text: alice.broadcast(text.encode())),
+            (store.subscribe, lambda text: store.put(text, b"")),
+            (
+                partial(alice.answer, "load"),
+                lambda _: alice.query("load", timeout=0.01),
+            ),
+        ]
+        calls: Queue[threading.Thread] = Queue()
+        threads = set()
+
+        for subscribe, trigger in sources:
+            subscribe(lambda _: calls.put(threading.current_thread()))
+            for text in "abc":
+                trigger(text)
+                threads.add(calls.get(timeout=WAIT_TIMEOUT))
+        alice.leave()
+
+        self.assertEqual(len(threads), len(sources))
+        self.assertTrue(all(thread.daemon for thread in threads))
+        self.assertFalse(any(thread.is_alive() for thread in threads))
+
+    def test_thread_ends_with_its_subscription_or_its_handler(self) -> None:
+        alice = self.start("alice")
+        calls: Queue[threading.Thread] = Queue()
+
+        def note_thread(_: object) -> None:
+            calls.put(threading.current_thread())
+
+        ends = [alice.subscribe_events(note_thread), alice.answer("load", note_thread)]
+        alice.event("deploy")
+        alice.query("load", timeout=0.01)
+        threads = [calls.get(timeout=WAIT_TIMEOUT) for _ in ends]
+
+        for end in ends:
+            end()
+
+        for thread in threads:
+            thread.join(WAIT_TIMEOUT)
+            self.assertFalse(thread.is_alive())
+
+    def test_busy_callback_gets_its_queued_items_after_the_member_has_left(
+        self,
+    ) -> None:
+        alice = self.start("alice")
+        release = threading.Event()
+        self.addCleanup(release.set)
+        calls: Queue[threading.Thread] = Queue()
+
+        def block(_: object) -> None:
+            release.wait()
+            calls.put(threading.current_thread())
+
+        alice.subscribe_events(block)
+        for name in "abc":
+            alice.event(name)
+        alice.leave()
+        release.set()
+
+        (thread,) = {calls.get(timeout=WAIT_TIMEOUT) for _ in "abc"}
+        thread.join(WAIT_TIMEOUT)
+        self.assertFalse(thread.is_alive())
+
+    def test_exception_is_logged_as_an_error_and_does_not_end_the_thread(self) -> None:
+        alice = self.start("alice")
+        records = self.capture_warnings()
+        threads = set()
+
+        def misbehave(item: Any) -> None:
+            threads.add(threading.current_thread())
+            raise SystemExit if item.name == "exit" else ValueError
+
+        alice.subscribe_events(misbehave)
+        for name in ("exit", "fail"):
+            alice.event(name)
+        logged = [records.get(timeout=WAIT_TIMEOUT) for _ in range(2)]
+        self.assertEqual(len(threads), 1)
+        alice.answer("fail", misbehave)
+        alice.query("fail", timeout=0.01)
+        logged.append(records.get(timeout=WAIT_TIMEOUT))
+
+        self.assertEqual([record.levelname for record in logged], ["ERROR"] * 3)
+        self.assertIn("misbehave raised an exception", logged[0].getMessage())
+        self.assertEqual(len(self.flushLoggedErrors(SystemExit, ValueError)), 3)
+
+
 class AsyncioTests(ThreadedTestCase):
+    def test_member_warns_once_that_its_callbacks_have_lost_their_loop(self) -> None:
+        records = self.capture_warnings()
+        cluster = AsyncCluster()
+        cluster.subscribe_events(print)
+        asyncio.run(cluster.start())
+
+        for name in "ab":
+            asyncio.run(cluster.event(name))
+        asyncio.run(cluster.leave())
+
+        self.assertIn("no callback would run", records.get_nowait().getMessage())
+        self.assertTrue(records.empty())
+
     def test_cluster_behaves_the_same_inside_an_event_loop(self) -> None:
         """With several workers, uvicorn imports an application inside its loop."""
 

@@ -25,6 +25,7 @@ from gossipchat.library.subscriptions import (
     MAX_UNREAD_BYTES,
     CallbackQueue,
     StopNotice,
+    Subscription,
     TwistedSubscription,
 )
 from gossipchat.member.async_utils import Watchers, deferred
@@ -222,11 +223,29 @@ def test_subscription_rejects_a_second_reader_until_the_first_is_canceled() -> N
     assert consumer.received == [1]
 
 
+def test_iterator_can_be_read_again_after_an_interrupt() -> None:
+    """The interrupt arrives after the reader has registered, but before it waits."""
+    source = Watchers[int]()
+
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    subscription = Subscription(source.add, StopNotice(), request_more=interrupt)
+
+    for _ in range(2):
+        with pytest.raises(KeyboardInterrupt):
+            next(subscription)
+    with pytest.raises(KeyboardInterrupt):
+        anext(subscription).send(None)
+    source.notify(1)
+    assert next(subscription) == 1
+
+
 def test_callback_that_falls_behind_misses_items_and_then_recovers() -> None:
     received: list[int] = []
 
     async def overflow_and_continue() -> None:
-        queue = CallbackQueue(received.append, asyncio.get_running_loop)
+        queue = CallbackQueue(received.append, asyncio.get_running_loop, StopNotice())
         for number in range(MAX_UNREAD + 5):
             queue.put(number)
         await asyncio.sleep(0)
@@ -250,6 +269,7 @@ def test_callback_that_raises_a_cancellation_still_asks_for_more_items() -> None
         queue = CallbackQueue[asyncio.Future[None]](
             asyncio.Future.result,
             asyncio.get_running_loop,
+            StopNotice(),
             on_empty=lambda: requests.append(None),
         )
         queue.put(canceled)
@@ -307,9 +327,12 @@ def test_failing_query_handler_is_logged_every_time(
 
 
 def test_query_finishes_if_its_handler_exits_the_thread() -> None:
-    runner = HandlerRunner(lambda query: sys.exit(), get_loop=lambda: None)
+    runner = HandlerRunner(
+        lambda query: sys.exit(), get_loop=lambda: None, stop_notice=StopNotice()
+    )
 
     response = runner.submit(IncomingQuery("ping", b"", NodeName("bob")))
+    runner.finish()
 
     assert "SystemExit" in str(response.exception(timeout=60))
 

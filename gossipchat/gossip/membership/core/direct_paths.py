@@ -98,6 +98,7 @@ def _handle_helper_ack(
     if not _is_running(state, check):
         return []
     check.member.rtt = None
+    state.members.on_revised(check.member.name)
     return _set_mark(state, check.member, is_indirect=True)
 
 

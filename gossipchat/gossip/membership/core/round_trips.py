@@ -199,6 +199,7 @@ def _is_credible(state: MembershipState, member: MemberRecord, rtt: float) -> bo
 
 def _record(state: MembershipState, member: MemberRecord, rtt: float) -> list[Effect]:
     member.rtt = rtt
+    state.members.on_revised(member.name)
     rtt = min(rtt, MAX_ACK_TIMEOUT)
     member.path_rtts = (*member.path_rtts, rtt)[-SAMPLE_COUNT:]
     # A relayed member's round trip says nothing about the other members.
