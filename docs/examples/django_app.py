@@ -7,6 +7,8 @@ A Django project in one file, whose workers share jobs by consistent hashing.
 In a real project, create the member in a module that the views import, and start it in
 ``wsgi.py``. ``AppConfig.ready`` is the wrong place, because every management command
 runs it. With ``--preload``, start the member in a hook, as ``gunicorn_hooks.py`` does.
+Django's test client does not import ``wsgi.py``, so import it in your tests, which then
+share one member.
 """
 
 import os

@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from threading import current_thread, main_thread
 from typing import Any
 
 from feature_flags import REQUIRED_KEYS, is_enabled
@@ -22,12 +23,13 @@ Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 
-cluster = AsyncCluster(seeds=os.environ["SEEDS"].split(","))
-
 
 @contextmanager
 def exit_on_signals() -> Iterator[None]:
     """Let a waiting worker be stopped. uvicorn acts on signals only after startup."""
+    if current_thread() is not main_thread():  # A test client gets no signals.
+        yield
+        return
     loop = asyncio.get_running_loop()
 
     def exit_soon(number: int, frame: object) -> None:
@@ -45,7 +47,7 @@ def exit_on_signals() -> Iterator[None]:
 async def lifespan(scope: Message, receive: Receive, send: Send) -> None:
     """Load the flags before the first request, and leave after the last one."""
     await receive()
-    async with cluster:
+    async with AsyncCluster(seeds=os.environ["SEEDS"].split(",")) as cluster:
         # A timeout would fail the startup, and uvicorn would stop all of its workers.
         with exit_on_signals():
             scope["state"]["store"] = await cluster.kv(None, require=REQUIRED_KEYS)

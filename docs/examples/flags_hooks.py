@@ -6,11 +6,11 @@ from typing import Any
 def post_worker_init(worker: Any) -> None:
     """Load the flags, however long that takes, unless the worker is told to stop."""
     from feature_flags import REQUIRED_KEYS
-    from flags_wsgi import app, cluster
+    from flags_wsgi import app, create_member
 
     from gossipchat import WaitTimeoutError, leave_on_sigterm
 
-    cluster.start()
+    cluster = create_member().start()
     leave_on_sigterm()
     while worker.alive:
         worker.notify()  # gunicorn replaces a worker that is silent for too long.

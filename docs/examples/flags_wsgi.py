@@ -13,7 +13,11 @@ from flask import Flask
 from gossipchat import Cluster
 
 app = Flask(__name__)
-cluster = Cluster(seeds=os.environ["SEEDS"].split(","))
+
+
+def create_member() -> Cluster:
+    """Return a new member. Put its store in ``app.config["STORE"]`` before serving."""
+    return Cluster(seeds=os.environ["SEEDS"].split(","))
 
 
 @app.get("/")

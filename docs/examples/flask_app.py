@@ -4,8 +4,8 @@ A Flask application whose workers share jobs by consistent hashing.
     export SEEDS=127.0.0.1:7946,127.0.0.1:7947
     gunicorn -c gunicorn_hooks.py --workers 5 flask_app:app
 
-The member is created here, but started in each worker by ``gunicorn_hooks.py``. That
-works with and without ``--preload``.
+``gunicorn_hooks.py`` starts a member in each worker, which works with and without
+``--preload``. ``test_web_apps.py`` starts one for each test.
 """
 
 import os
@@ -18,10 +18,16 @@ JOBS = [f"job-{number}" for number in range(100)]
 WORKER = {"role": "worker"}
 
 app = Flask(__name__)
-cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
 
 
-def owners() -> dict[str, str]:
+def create_member() -> Cluster:
+    """Give the application a new member, and return it for the caller to start."""
+    cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
+    app.config["CLUSTER"] = cluster
+    return cluster
+
+
+def owners(cluster: Cluster) -> dict[str, str]:
     """Return each job's owner. There is none while the last workers are draining."""
     try:
         return {job: cluster.owner(job, WORKER) for job in JOBS}
@@ -32,10 +38,11 @@ def owners() -> dict[str, str]:
 @app.get("/jobs")
 def jobs() -> dict[str, object]:
     """Report this worker's jobs, and the owner of every job as this worker sees it."""
+    cluster = app.config["CLUSTER"]
     # The tag excludes the seeds and any other members that do not run jobs.
     return {
         "worker": cluster.name,
         "pid": os.getpid(),
         "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
-        "owners": owners(),
+        "owners": owners(cluster),
     }

@@ -2,8 +2,9 @@
 
 import signal
 import sys
-from contextlib import closing
-from http.client import HTTPConnection
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,8 @@ from testbed.lab.lab_process import Program
 pytestmark = pytest.mark.processes
 
 TIMEOUT = 60.0
+
+EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
 
 PRELUDE = """
 import asyncio, multiprocessing, queue, signal, sys, threading, time
@@ -130,19 +133,54 @@ assert cluster.gone() is None
 assert not any(cluster.owns(str(job)) for job in range(100))
 clean_up()
 """,
-    "later-iterator-and-callback": """
-def open_iterator(number, frame):
-    global replies
-    replies = store.watch("reply")
-
-start(open_iterator)
+    "later-iterators-and-callback": """
+import tempfile
+directory = tempfile.TemporaryDirectory()
+options.update(data=directory.name, broadcasts=True)
+start(ignore)
+keys = [f"key/{number:03}" for number in range(200)]
+with ThreadPoolExecutor(50) as pool:
+    list(pool.map(lambda key: store.put(key, b""), keys))
+unread = store.watch("key/")
+half_read = store.watch("key/")
+next(half_read)
 cluster.subscribe_events(jobs.put)
 print("working")
 cluster.gone()
-store.put("reply", b"")
-next(replies)
+
+assert [change.key for change in store.watch("key/")] == keys
+assert [change.key for change in unread] == keys
+assert [change.key for change in half_read] == keys[1:]
+for iterate in (cluster.changes, cluster.events, cluster.broadcasts):
+    assert list(iterate()) == []
+assert list(store.watch("missing")) == []
 cluster.event("done")
 jobs.get()
+clean_up()
+cluster.leave()
+directory.cleanup()
+""",
+    "later-async-watch-of-a-busy-key": """
+async def main():
+    async with AsyncCluster(**options) as cluster:
+        store = await cluster.kv()
+        await store.put("busy", b"")
+        print("working")
+        await cluster.gone()
+        async for change in store.watch("busy"):
+            await store.put("busy", change.value + b"x")
+        assert store.get("busy") == b"x"
+        await store.put("last", b"words")
+
+signal.signal(signal.SIGTERM, ignore)
+leave_on_sigterm()
+asyncio.run(main())
+""",
+    "called-for-every-test": """
+start(ignore)
+for _ in range(2000):
+    leave_on_sigterm()
+produce()
 clean_up()
 """,
 }
@@ -240,3 +278,28 @@ def test_web_server_completes_a_response_that_streams_changes_and_ends(
             assert response.read() == b""
         assert server.wait_for_exit() in (0, -signal.SIGTERM)
         lab.wait_for(lambda: store.get("last") == b"words")
+
+
+def test_fastapi_recipe_ends_although_a_client_reopens_its_stream(lab: Lab) -> None:
+    """The server acts on the signal after a moment, so the client can get back in."""
+    with Cluster() as seed:
+        seed.kv().put("prices/tea", b"250")
+        environment = ("env", f"SEEDS={seed.address}", "PYTHONDONTWRITEBYTECODE=1")
+        options = ("--app-dir", str(EXAMPLES), "--host", lab.host, "--port", "8000")
+        command = (*environment, sys.executable, "-m", "uvicorn", *options)
+        server = Program(lab, "server", (*command, "fastapi_app:app"))
+        server.launch()
+        lab.wait_for(lambda: "running on" in server.output())
+        with closing(HTTPConnection(lab.host, 8000, timeout=TIMEOUT)) as client:
+            client.request("GET", "/prices")
+            response = client.getresponse()
+            assert b"250" in response.readline()
+
+            server.signal(signal.SIGTERM)
+
+            response.read()
+            with suppress(ConnectionError, HTTPException):  # The server has closed.
+                while True:
+                    client.request("GET", "/prices")
+                    assert b"250" in client.getresponse().read()
+        assert server.wait_for_exit() in (0, -signal.SIGTERM)
