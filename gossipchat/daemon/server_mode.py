@@ -6,6 +6,7 @@ from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.protection import Protection, former_protection
 from gossipchat.member.state_files import read_file, write_file
 from gossipchat.node.datadir.team_files import newer_team_error, read_team
 from gossipchat.team.roster.statements import RosterStatement, Team
@@ -33,7 +34,8 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
         is_persons = stored is not None and not _is_server(stored)
     except DecodeError:
         raise newer_team_error(settings.data) from None
-    uses_shared_key = settings.keyring_file is not None or settings.had_key
+    had_shared_key = former_protection(settings) is Protection.SHARED_KEY
+    uses_shared_key = settings.keyring_file is not None or had_shared_key
     if is_persons or (stored is None and uses_shared_key):
         user = "a person's device" if is_persons else "a shared-key cluster"
         raise RefusedError(

@@ -28,7 +28,7 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.base.system.data_files import HAD_KEY_FILE, KEYRING_FILE
+from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
@@ -156,7 +156,6 @@ class MemberService(Service):
         try:
             self._open_node()
             self._start_frontends()
-            self._remember_key()
             # An option that prevents the start must not prevent the next one too.
             if self._configured.server:
                 self._save_server_options()
@@ -168,48 +167,50 @@ class MemberService(Service):
     def _open_node(self) -> None:
         member = self.member
         configured = member.settings
+        self._prepare_data_dir()
+        self._warn_of_ignored_settings(configured)
+        is_waiting = self._process.awaits_team and not _has_cluster(configured)
+        if is_waiting:
+            member.settings = _without_network(configured)
+        member.settings.require_key()
+        self._open_member(is_waiting=is_waiting)
+        self._warn_if_open_to_local_users()
+        self._warn_if_advertise_is_missing(configured)
+        self._open_services()
+        member.left.wait().addCallback(self._exit_soon)
+
+    def _prepare_data_dir(self) -> None:
+        member = self.member
+        settings = member.settings
         self._wait_for_data_dir()
         # The lock tells clients that the node is starting, so take it before waiting.
         member.lock_data_dir()
         if member.lock_descriptor is not None:
             # The log may be in the directory, and is written after the node has closed.
             self._process.keep_lock_until_exit(member.lock_descriptor)
-        finish_switch(configured.data)
-        is_team = is_in_team(configured.data)
-        if configured.server:
+        finish_switch(settings.data)
+        if settings.server:
             self._prepare_server()
-        elif not is_team:
+        elif not is_in_team(settings.data):
             self._save_initial_key()
-        self._warn_of_ignored_settings(configured)
-        has_cluster = is_team or configured.open or configured.keyring_file is not None
-        is_waiting = self._process.awaits_team and not (
-            has_cluster or configured.server
-        )
-        if is_waiting:
-            member.settings = _without_network(configured)
-        settings = member.settings
-        settings.require_key()
 
-        host, port = settings.listen
-        # Joining a team needs neither the former key nor the saved address.
-        stays_on_loopback = is_waiting and settings.had_key
-        plan = (
-            None if stays_on_loopback else plan_listen_address(settings, member.files)
-        )
+    def _open_member(self, *, is_waiting: bool) -> None:
+        """Open the member, which may be waiting for a team, at the right address."""
+        member = self.member
+        settings = member.settings
+        address = Address(*settings.listen)
+        plan = plan_listen_address(settings, member.files)
         if plan is None and is_waiting and settings.auto_listen:
-            plan = ListenPlan(address=Address(host, port), allow_other_port=True)
+            plan = ListenPlan(address=address, allow_other_port=True)
+        is_wildcard = address.host in (ALL_INTERFACES, "::")
         if plan is not None:
             self._open_with_plan(plan)
-        elif is_team and host in (ALL_INTERFACES, "::") and settings.advertise is None:
+        elif is_in_team(settings.data) and is_wildcard and settings.advertise is None:
             # This is often a laptop, whose user expects to read and write offline.
-            member.open(Address(host, port), advertise=None, allow_offline=True)
+            member.open(address, advertise=None, allow_offline=True)
         else:
             listen, advertise = self._wait_for_addresses()
             member.open(listen, advertise)
-        self._warn_if_open_to_local_users()
-        self._warn_if_advertise_is_missing(configured)
-        self._open_services()
-        member.left.wait().addCallback(self._exit_soon)
 
     def _prepare_server(self) -> None:
         # Only a server or the device of a team needs the code for rosters.
@@ -239,17 +240,6 @@ class MemberService(Service):
                 f"encrypt_key is ignored, because {path} has other keys; delete that"
                 " file to use encrypt_key instead"
             )
-
-    def _remember_key(self) -> None:
-        """Record that the node has a shared key, or that ``--open`` has waived it."""
-        member = self.member
-        settings = member.settings
-        if member.team_device is not None or settings.server:
-            return
-        if member.keyring is not None and not settings.had_key:
-            member.files.mirror(HAD_KEY_FILE, lambda: b"").changed()
-        elif member.keyring is None and settings.open and settings.had_key:
-            member.files.mirror(HAD_KEY_FILE, lambda: None).changed()
 
     def _warn_of_ignored_settings(self, settings: NodeSettings) -> None:
         for text in settings.ignored_settings():
@@ -293,9 +283,6 @@ class MemberService(Service):
         """
         member = self.member
         member.settings = replace(member.settings, listen=plan.address)
-        if member.settings.had_key:
-            # A seed or a saved address opens only a node that has nothing to protect.
-            member.settings.require_key()
         advertise = None
         if member.settings.advertise is not None:
             _, advertise = self._wait_for_addresses()
@@ -327,7 +314,8 @@ class MemberService(Service):
         if member.settings.lacks_key:
             text = (
                 f"listening on {member.bound} without an encryption key, so anyone who"
-                " can reach that port can join the cluster and read its public rooms"
+                " can reach that port can join the cluster, read and write its public"
+                " rooms, and change or delete the values in its key-value store"
             )
             member.warnings.add(warnings.UNENCRYPTED.problem(text))
             self._startup_warnings.append(f"{text}. {warnings.UNENCRYPTED.advice}")
@@ -556,6 +544,12 @@ class MemberService(Service):
     def _handle_crash(self) -> None:
         self._process.fail_on_exit()
         self._exit()
+
+
+def _has_cluster(settings: NodeSettings) -> bool:
+    """Return whether the settings or the files say which kind of cluster to be in."""
+    has_key = settings.keyring_file is not None
+    return is_in_team(settings.data) or has_key or settings.open or settings.server
 
 
 def _without_network(settings: NodeSettings) -> NodeSettings:

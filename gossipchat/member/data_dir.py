@@ -130,7 +130,8 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
     except (RefusedError, UsageError, ValueError):
         raise StorageError(
             f"{path} is not a valid keyring; expected a JSON array of base64 keys of"
-            " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"
+            " 16, 24 or 32 bytes. Replace it with a copy from another member (for a new"
+            " cluster, `gossipchat keygen` creates a key)"
         ) from None
 
 
@@ -356,7 +357,10 @@ def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> N
 
 
 def _unusable_directory_error(path: Path, exc: OSError) -> StorageError:
+    # Another directory would mean a new identity, without the node's messages.
+    has_node = os.path.exists(path / IDENTITY_FILE)
+    advice = "make it writable" if has_node else "make it writable, or choose another"
     return StorageError(
-        f"cannot use the data directory {path}: {exc.strerror}; choose another",
+        f"cannot use the data directory {path}: {exc.strerror}; {advice}",
         option="data",
     )

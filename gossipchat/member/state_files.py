@@ -26,8 +26,14 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import StorageError, check_data_format
-from gossipchat.base.system.data_files import TEAM_DIRECTORY, DataFile, IfDamaged
+from gossipchat.base.system.data_files import (
+    IDENTITY_FILE,
+    TEAM_DIRECTORY,
+    DataFile,
+    IfDamaged,
+)
 from gossipchat.base.system.platforms import (
+    command_for,
     move_file,
     open_private,
     path_exists,
@@ -92,7 +98,7 @@ class StateFiles:
             return _load(self.directory, file, expected_type)
         except _DamagedFileError as exc:
             if file.if_damaged is IfDamaged.STOP:
-                raise exc.with_advice(file) from None
+                raise exc.with_advice(self.directory, file) from None
             text = f"{exc}; without it, {file.loss}" if file.loss else str(exc)
             if file.if_damaged is IfDamaged.WARN:
                 self._damaged[file] = DATA_DAMAGED.problem(text, subject=file.name)
@@ -284,8 +290,18 @@ def read_file(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         return _load(data_dir, file, expected_type)
     except _DamagedFileError as exc:
         if file.if_damaged is IfDamaged.STOP:
-            raise exc.with_advice(file) from None
+            raise exc.with_advice(data_dir, file) from None
         return None
+
+
+def lost_team_advice(data_dir: Path) -> str:
+    """Say how to go on without a file that a team's device cannot do without."""
+    # Moving less than the whole directory would leave the team's messages unprotected.
+    return (
+        f"move {data_dir} aside, and then restore a backup"
+        f" (`{command_for(data_dir, 'restore FILE')}`) or join the team again with a"
+        " new code"
+    )
 
 
 def refuse_newer_version(name: str, value: object) -> None:
@@ -339,7 +355,9 @@ def replace_file(path: Path, content: bytes) -> None:
 
 
 class _DamagedFileError(StorageError):
-    def with_advice(self, file: DataFile) -> StorageError:
+    def with_advice(self, data_dir: Path, file: DataFile) -> StorageError:
+        if file is IDENTITY_FILE and path_exists(data_dir / TEAM_DIRECTORY):
+            return StorageError(f"{self}; {lost_team_advice(data_dir)}")
         return StorageError(
             f"{self}; restore it from a backup, or move it aside (without it,"
             f" {file.loss})"
@@ -349,7 +367,7 @@ class _DamagedFileError(StorageError):
 class _UnknownLayoutError(_DamagedFileError):
     """A file is valid JSON, so it has probably been written or edited on purpose."""
 
-    def with_advice(self, file: DataFile) -> StorageError:
+    def with_advice(self, data_dir: Path, file: DataFile) -> StorageError:
         return StorageError(
             f"{self}; if a newer release wrote it, run that release again, and"
             " otherwise undo any edits or restore the file from a backup"

@@ -53,7 +53,11 @@ from gossipchat.base.system.platforms import (
 from gossipchat.member import kv_file
 from gossipchat.member.data_dir import lock_data_dir, read_identity
 from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.state_files import read_file, refuse_newer_version
+from gossipchat.member.state_files import (
+    lost_team_advice,
+    read_file,
+    refuse_newer_version,
+)
 from gossipchat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
@@ -564,7 +568,8 @@ def _blaming_archive(label: str, staging: Path) -> Iterator[None]:
     try:
         yield
     except StorageError as exc:
-        reason = str(exc).replace(f"{staging}{os.sep}", "")
+        reason = str(exc).replace(lost_team_advice(staging), "try another backup")
+        reason = reason.replace(f"{staging}{os.sep}", "")
         raise StorageError(f"cannot restore {label}: {reason}") from None
 
 

@@ -18,6 +18,10 @@ from msgspec.structs import replace
 TEAM_DIRECTORY = "team"
 """The directory whose presence makes a node part of a team."""
 
+SWITCH_DIRECTORY = "switch"
+"""The directory that holds the files of a restore or a change of team, until all of
+them have been moved into place."""
+
 
 class IfDamaged(Enum):
     """What a node does if one of its files exists, but cannot be read."""
@@ -85,7 +89,7 @@ IDENTITY_FILE = DataFile(
     is_backed_up=True,
     belongs_to_identity=True,
     if_damaged=IfDamaged.STOP,
-    loss="the node starts with a new identity",
+    loss="the node starts with a new identity, which cannot be in a team",
     is_essential=True,
 )
 
@@ -96,22 +100,23 @@ KEYRING_FILE = DataFile(
     is_backed_up=True,
     belongs_to_identity=False,
     if_damaged=IfDamaged.STOP,
-    loss="the node cannot reach its cluster",
+    loss="the node does not start until it is given the key",
     is_essential=True,
 )
 
 HAD_KEY_FILE = DataFile(
     name="had-key",
     contents=(
-        "An empty file that shows that the node has run with a shared key. While it"
-        " exists, the node listens only on loopback unless it has a key. `--open`"
-        " deletes it."
+        "`key` or `team`, if the node last ran with a shared key or in a team. It then"
+        " [does not start without that](node-options.md#a-protected-node-stays-closed)."
+        " Any other content counts as `key`."
     ),
     is_secret=False,
     is_backed_up=True,
     belongs_to_identity=True,
     if_damaged=IfDamaged.REBUILD,
-    loss="a node that is started without its key can be joined by anyone",
+    loss="a node that is started without its key or team can be joined by anyone",
+    is_essential=True,
 )
 
 TEAM_STATE_FILE = DataFile(

@@ -24,8 +24,7 @@ DELETED_MESSAGE = (
 )
 _LOCKED_MESSAGE = "{path} is locked by another program: close it and try again"
 _UNWRITABLE_MESSAGE = (
-    "{path} is not writable ({reason}): make its directory writable, or choose another"
-    " data directory"
+    "{path} is not writable ({reason}): make its disk and its directory writable"
 )
 
 ERROR_MESSAGES = {

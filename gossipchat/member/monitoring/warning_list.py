@@ -61,7 +61,8 @@ COPIED_KEY_DETAIL = (
     "another process has signed messages with this node's identity. If this host was"
     " restored from a snapshot, no action is needed, and a restart clears this warning."
     " Otherwise it was cloned or its key was stolen: stop one of the two copies, or"
-    " move its identity.json aside. Messages from both are kept"
+    " move its identity.json aside. In a team, move the copy's whole data directory"
+    " aside instead, and join with a new code. Messages from both are kept"
 )
 
 

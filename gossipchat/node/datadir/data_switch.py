@@ -23,6 +23,7 @@ from pathlib import Path
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import (
     DATA_FILES,
+    SWITCH_DIRECTORY,
     TEAM_DIRECTORY,
     TEAM_STATE_FILE,
     DataFile,
@@ -40,7 +41,6 @@ IDENTITY_FILES = tuple(
 """Glob patterns for the files and directories that a new identity replaces."""
 
 STAGING_DIRECTORY = "switch.new"
-_COMMITTED = "switch"
 
 _OUTGOING = "outgoing"
 """The subdirectory of ``switch/`` that collects the old files. While it exists, no new
@@ -81,7 +81,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
             (staging / _OUTGOING).mkdir(mode=0o700)
         yield staging
         sync_directory(staging)
-        move_file(staging, data_dir / _COMMITTED)
+        move_file(staging, data_dir / SWITCH_DIRECTORY)
         sync_directory(data_dir)
     except OSError as exc:
         raise StorageError(f"cannot write to {data_dir}: {exc.strerror}") from None
@@ -91,7 +91,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
 
 def is_switch_pending(data_dir: Path) -> bool:
     """Return whether files staged on joining or leaving a team have yet to be moved."""
-    return os.path.isdir(data_dir / _COMMITTED)
+    return os.path.isdir(data_dir / SWITCH_DIRECTORY)
 
 
 def next_former_directory(data_dir: Path) -> Path:
@@ -116,7 +116,7 @@ def finish_switch(data_dir: Path) -> None:
             sync_directory(destination.parent)
             sync_directory(source.parent)
         if is_switch_pending(data_dir):
-            (data_dir / _COMMITTED).rmdir()
+            (data_dir / SWITCH_DIRECTORY).rmdir()
             sync_directory(data_dir)
     except OSError as exc:
         raise StorageError(
@@ -131,7 +131,7 @@ def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
     """
     if not is_switch_pending(data_dir):
         return []
-    committed = data_dir / _COMMITTED
+    committed = data_dir / SWITCH_DIRECTORY
     outgoing = committed / _OUTGOING
     moves = []
     if path_exists(outgoing):

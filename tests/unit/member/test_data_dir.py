@@ -99,7 +99,7 @@ def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
     tmp_path: Path,
 ) -> None:
     contents = ["", "[]", "{}", "[1]", '["AAAA"]', '["not base64"]', "[" * 100_000]
-    expected = r"ring is not a valid keyring; expected .* creates one\)$"
+    expected = r"ring is not a valid keyring; expected .* a copy from another member"
     for content in contents:
         (tmp_path / "ring").write_text(content)
         with pytest.raises(StorageError, match=expected):

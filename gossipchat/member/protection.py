@@ -1,0 +1,102 @@
+"""
+Keep a data directory that had a shared key or a team from starting without it.
+
+Such a node would give its history to anyone who reaches it. Listening on loopback is no
+defense, because the node still calls the members that it remembers, and a stranger may
+have one of their addresses by now.
+
+``RunningMember.open`` calls both functions before it creates a socket, and every way of
+starting a node goes through it.
+"""
+
+import os
+from enum import Enum
+
+from gossipchat.base.errors import RefusedError, StorageError
+from gossipchat.base.system.data_files import (
+    HAD_KEY_FILE,
+    IDENTITY_FILE,
+    KEYRING_FILE,
+    SWITCH_DIRECTORY,
+    TEAM_DIRECTORY,
+)
+from gossipchat.base.system.platforms import command_for
+from gossipchat.member.config.settings import NodeSettings, is_in_team
+from gossipchat.member.state_files import lost_team_advice, read_file, write_file
+
+
+class Protection(Enum):
+    """What keeps strangers out of a cluster. The value is the marker's content."""
+
+    NONE = None
+    SHARED_KEY = b"key\n"
+    TEAM = b"team\n"
+
+
+def require_protection(settings: NodeSettings, *, has_key: bool = False) -> None:
+    """
+    Check that a node has what protected its data directory. This changes nothing.
+
+    Args:
+        settings: The node's settings.
+        has_key: Whether the node has a shared key that the settings do not mention.
+
+    Raises:
+        RefusedError: The shared key is missing.
+        StorageError: The team's files are missing, or are being replaced.
+    """
+    data = settings.data_dir
+    if data is None:
+        return
+    if os.path.isdir(data / SWITCH_DIRECTORY):
+        # The marker may already have moved, and the database not yet.
+        raise StorageError(
+            f"{data} is in the middle of a restore or a change of team; run"
+            f" `{command_for(data, 'node')}` once to finish that"
+        )
+    if is_in_team(data):
+        # The roster would not know a new identity.
+        if not os.path.lexists(data / IDENTITY_FILE):
+            raise StorageError(
+                f"{data / IDENTITY_FILE} is missing; {lost_team_advice(data)}"
+            )
+        return
+    if settings.open:
+        return
+    former = former_protection(settings)
+    if former is Protection.TEAM:
+        # A shared key is no substitute, because its holders are not the team.
+        raise StorageError(
+            f"this node was in a team, but {data / TEAM_DIRECTORY} is missing;"
+            f" {lost_team_advice(data)}"
+        )
+    has_key = has_key or bool(settings.keyring_file or settings.initial_key)
+    if former is Protection.SHARED_KEY and not has_key:
+        raise RefusedError(_describe_missing_key(settings))
+
+
+def record_protection(settings: NodeSettings, protection: Protection) -> None:
+    """Durably record what protects a node that has passed ``require_protection``."""
+    # A node has to start on a full disk too, if nothing has changed.
+    if settings.data_dir is not None and protection is not former_protection(settings):
+        write_file(settings.data, HAD_KEY_FILE, protection.value)
+
+
+def former_protection(settings: NodeSettings) -> Protection:
+    """Return what protected a data directory when it was last used."""
+    if not settings.was_protected:
+        return Protection.NONE
+    # Even a marker that cannot be read shows that the directory was not open.
+    is_team = read_file(settings.data, HAD_KEY_FILE, bytes) == Protection.TEAM.value
+    return Protection.TEAM if is_team else Protection.SHARED_KEY
+
+
+def _describe_missing_key(settings: NodeSettings) -> str:
+    keyring_option = "keyring=" if settings.is_library else "--keyring FILE"
+    open_option = "open=True" if settings.is_library else "--open"
+    return (
+        f"this node had a key, and does not start without it; pass {keyring_option}, or"
+        f" copy the cluster's keyring to {settings.data / KEYRING_FILE}. For a team or"
+        " another cluster, use another data directory. To let anyone read and change"
+        f" this node's data, pass {open_option}"
+    )
