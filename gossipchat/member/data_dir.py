@@ -23,7 +23,11 @@ from gossipchat.base.errors import (
     StorageError,
     UsageError,
 )
-from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
+from gossipchat.base.system.data_files import (
+    IDENTITY_FILE,
+    MEMBERS_FILE,
+    describe_unusable,
+)
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
     command_for,
@@ -46,6 +50,8 @@ from gossipchat.member.state_files import (
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
+
+_DATABASE_COUNTER = "has-database"
 
 _PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
@@ -81,7 +87,7 @@ def lock_data_dir(path: Path) -> int:
             raise StorageError(exposure, option="data")
         lock = open_private(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT)
     except OSError as exc:
-        raise _unusable_directory_error(path, exc) from None
+        raise StorageError(describe_unusable(path, exc), option="data") from None
     with suppress(OSError):
         if try_lock(lock):
             return lock
@@ -278,23 +284,19 @@ class MemberFile:
 
 
 class SpareMemberFile(MemberFile):
-    """
-    The members through which a node with chat rejoins if it loses its database.
-
-    Attributes:
-        existed: Whether an earlier run has left the file. Every run does.
-    """
+    """The members through which a node with chat rejoins if it loses its database."""
 
     _max_members = 64
 
-    def __init__(self, files: StateFiles, data_dir: Path) -> None:
-        super().__init__(files)
-        self.existed = os.path.exists(data_dir / MEMBERS_FILE)
+    @property
+    def had_database(self) -> bool:
+        """Whether an earlier run had a database, which one without chat has not."""
+        return _DATABASE_COUNTER in self._counters
 
-    def create(self) -> None:
-        """Leave the file for the next run, even if there are no members to save."""
-        if not self.existed:
-            self._file.changed()
+    def record_database(self) -> None:
+        """Let later runs know that there should be a database."""
+        if not self.had_database:
+            super().remember([events.PersistCounter(_DATABASE_COUNTER, 1)])
 
     def remember(self, changes: Iterable[object]) -> None:
         """Persist changes to the members that can be dialed."""
@@ -354,13 +356,3 @@ def _write_keyring(path: Path, keys: Sequence[bytes]) -> None:
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:
     operations = {"install": ring.install, "use": ring.use, "remove": ring.remove}
     operations[operation](key)
-
-
-def _unusable_directory_error(path: Path, exc: OSError) -> StorageError:
-    # Another directory would mean a new identity, without the node's messages.
-    has_node = os.path.exists(path / IDENTITY_FILE)
-    advice = "make it writable" if has_node else "make it writable, or choose another"
-    return StorageError(
-        f"cannot use the data directory {path}: {exc.strerror}; {advice}",
-        option="data",
-    )

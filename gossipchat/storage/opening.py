@@ -10,12 +10,14 @@ from msgspec.structs import replace
 from gossipchat.base.errors import StorageCorruptError, StorageError
 from gossipchat.base.system.database_errors import corruption_error, to_storage_error
 from gossipchat.base.system.platforms import path_exists
+from gossipchat.base.system.wal_index import has_lost_commits
 from gossipchat.base.types import AuthorKey
 from gossipchat.storage import repair, startup
 from gossipchat.storage.engine import database
 from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark
 from gossipchat.storage.log import local_feed
 from gossipchat.storage.messages import search
+from gossipchat.storage.repair import Loss
 from gossipchat.storage.startup import StoredState
 from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
 from gossipchat.storage.writing.tables import LogTables
@@ -36,22 +38,25 @@ def open_or_replace(
     path: Path, wall_ms: int, local_author: AuthorKey | None, *, has_run: bool
 ) -> OpenedDatabase:
     """Create or check a database. Move a corrupt one aside, and start anew."""
+    repair.finish_moving_aside(path)
     with suppress(StorageCorruptError):
         return _open_database(path, wall_ms, local_author, has_run=has_run)
     with ExitStack() as open_files:
         is_readable = repair.is_readable(path, open_files)
-    old_path = repair.move_aside(path, wall_ms)
-    notice = repair.recovery_notice(old_path, is_disk_failing=not is_readable)
-    opened = _open_database(path, wall_ms, local_author, has_run=True)
-    return opened._replace(state=replace(opened.state, recovery_notice=notice))
+    repair.move_aside(path, wall_ms, Loss.CORRUPT if is_readable else Loss.UNREADABLE)
+    return _open_database(path, wall_ms, local_author, has_run=True)
 
 
 def _open_database(
     path: Path, wall_ms: int, local_author: AuthorKey | None, *, has_run: bool
 ) -> OpenedDatabase:
     database.create(path)
+    is_log_damaged = has_lost_commits(path)
     connection = database.connect(path)
     try:
+        database.prepare(connection, path)
+        if is_log_damaged:
+            _record_lost_commits(connection, path)
         return _load_state(connection, path, wall_ms, local_author, has_run=has_run)
     except (sqlite3.Error, StorageError, OSError) as exc:
         connection.close()
@@ -62,6 +67,13 @@ def _open_database(
         raise corruption_error(path, repr(exc)) from exc
 
 
+def _record_lost_commits(connection: sqlite3.Connection, path: Path) -> None:
+    # Like a restored database, this one may lack entries of ours that others have.
+    local_feed.remove_marker(path)
+    if not get_mark(connection, "loss"):
+        set_mark(connection, "loss", Loss.LATEST_WRITES)
+
+
 def _load_state(
     connection: sqlite3.Connection,
     path: Path,
@@ -70,7 +82,6 @@ def _load_state(
     *,
     has_run: bool,
 ) -> OpenedDatabase:
-    database.prepare(connection, path)
     is_copy = local_feed.may_be_copy(connection, path)
     is_suspect = is_copy or startup.has_lost_wal(connection, path)
     repair.check_file(connection, path, is_suspect=is_suspect)
@@ -81,6 +92,8 @@ def _load_state(
     is_replacement = is_new and (has_run or local_feed.has_marker(path))
     if is_replacement:
         set_mark(connection, "first_n", wall_ms)
+        if not get_mark(connection, "loss"):
+            set_mark(connection, "loss", Loss.MISSING)
     local_feed.check_marker(connection, path)
     # Clients have saved arrival numbers that a restored or replaced database knows
     # nothing of. No node uses one per millisecond, so the time exceeds them all.
@@ -94,6 +107,9 @@ def _load_state(
     salvage_name = get_mark(connection, "salvage")
     if salvage_name and path_exists(path.with_name(salvage_name)):
         state = replace(state, salvage_from=path.with_name(salvage_name))
+    if loss := get_mark(connection, "loss"):
+        notice = repair.recovery_notice(loss, path, state.salvage_from)
+        state = replace(state, recovery_notice=notice)
     return OpenedDatabase(
         tables=LogTables(connection, next_n, local_author),
         state=state,

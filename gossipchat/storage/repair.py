@@ -18,6 +18,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from enum import StrEnum, auto
 from itertools import count
 from pathlib import Path
 
@@ -35,6 +36,7 @@ from gossipchat.storage.engine.database import (
     get_mark,
     prepare,
     set_mark,
+    stat_file,
 )
 from gossipchat.storage.messages.actions import ACTION_COLUMNS
 from gossipchat.storage.messages.erasure import read_deletions, write_deletions
@@ -68,6 +70,22 @@ _SELECT_BATCHES_FROM = (
 )
 
 
+class Loss(StrEnum):
+    """
+    How a database lost data.
+
+    This is saved, so that a start that is interrupted or fails cannot hide the loss.
+    """
+
+    MISSING = auto()
+    """The file was missing or empty."""
+    LATEST_WRITES = auto()
+    """The write-ahead log was damaged after a crash."""
+    CORRUPT = auto()
+    UNREADABLE = auto()
+    """The file was corrupt, and the disk reported read errors."""
+
+
 # --- Detecting corruption -------------------------------------------------------------
 
 
@@ -89,6 +107,11 @@ def check_file(database: sqlite3.Connection, path: Path, *, is_suspect: bool) ->
     """
     if get_mark(database, "damaged"):
         raise corruption_error(path, "corruption was detected in an earlier run")
+    # SQLite fills a partial page with zeros. Only the log can have the rest of it.
+    page_size = fetch_value(database, "PRAGMA page_size")
+    has_partial_page = stat_file(path, "").st_size % page_size != 0
+    if has_partial_page and not stat_file(path, "-wal").st_size:
+        raise corruption_error(path, "it has been cut short")
     if not is_suspect:
         return
     result = fetch_value(database, "PRAGMA quick_check(1)")
@@ -119,7 +142,7 @@ def is_readable(path: Path, open_files: ExitStack) -> bool:
 # --- Replacing the database -----------------------------------------------------------
 
 
-def move_aside(path: Path, wall_ms: int) -> Path:
+def move_aside(path: Path, wall_ms: int, loss: Loss = Loss.CORRUPT) -> None:
     """
     Rename a corrupt database, and create a new one in its place.
 
@@ -130,9 +153,7 @@ def move_aside(path: Path, wall_ms: int) -> Path:
     Args:
         path: The database file.
         wall_ms: The current time in milliseconds since the Unix epoch.
-
-    Returns:
-        The new path of the old file.
+        loss: The reason to report.
 
     Raises:
         OSError: A file cannot be created or renamed.
@@ -173,20 +194,55 @@ def move_aside(path: Path, wall_ms: int) -> Path:
         set_mark(new, "n", last_n)
         set_mark(new, "news", last_n)
         set_mark(new, "salvage", old_path.name)
+        set_mark(new, "loss", loss)
 
     _rename_database(path, old_path)
     _rename_database(new_path, path)
-    return old_path
 
 
-def recovery_notice(old_path: Path, *, is_disk_failing: bool) -> str:
-    """Build the message that tells the user why the database was replaced."""
+def finish_moving_aside(path: Path) -> None:
+    """Do the remaining renames of a ``move_aside`` that was interrupted, if any."""
+    new_path = Path(f"{path}.new")
+    if path_exists(path) or not path_exists(new_path):
+        return
+    old_name = ""
+    with suppress(sqlite3.DatabaseError), closing(connect(new_path)) as new:
+        old_name = get_mark(new, "salvage")
+    if old_name:
+        _rename_database(path, path.with_name(old_name))  # Its log may be left.
+        _rename_database(new_path, path)
+
+
+def end_recovery(database: sqlite3.Connection) -> None:
+    """Forget a loss, and the file that was being salvaged."""
+    database.execute("DELETE FROM marks WHERE what IN ('loss', 'salvage')")
+
+
+def recovery_notice(loss: str, path: Path, old_path: Path | None) -> str:
+    """
+    Build the message that tells the user what has been lost.
+
+    Args:
+        loss: The ``Loss`` that the database has saved.
+        path: The database file.
+        old_path: The file that it has replaced, if that still exists.
+    """
+    if old_path is None:
+        what = {
+            Loss.MISSING.value: "was missing or empty",
+            Loss.LATEST_WRITES.value: "has lost its latest changes since a crash",
+        }.get(loss, "was corrupt")
+        return (
+            f"the database {path} {what}; messages will be fetched from other members,"
+            " and any that only this node had are lost"
+        )
     notice = (
         f"the database is corrupt and has been moved to {old_path}; messages will be"
-        " restored from that file and from other members; delete the file afterward,"
-        " because deleting a message does not erase it from there"
+        " restored from that file and from other members; delete the file once a"
+        " restart has cleared this warning, because deleting a message does not erase"
+        " it from there"
     )
-    if is_disk_failing:
+    if loss == Loss.UNREADABLE:
         notice += "; the disk reported read errors, so check the system log (dmesg)"
     return notice
 

@@ -74,7 +74,7 @@ class StoredState(StoredChat, frozen=True):
     is_restored: bool = False
     """Whether the database is new or a copy, until ``Storage.end_restore`` runs."""
     recovery_notice: str = ""
-    """A message for the user if the database was replaced during this startup."""
+    """A message for the user if data was lost, until ``Storage.end_recovery`` runs."""
     salvage_from: Path | None = None
     """The database file that was replaced, until its batches have been salvaged."""
 

@@ -159,7 +159,7 @@ class Storage:
             wall_ms: The current time in milliseconds since the Unix epoch. The default
                 is the system clock.
             local_author: This node's identity.
-            has_run: Whether the node's other files show that it has run before.
+            has_run: Whether the node's other files show that it had a database.
 
         Raises:
             StorageError: The database cannot be used. The message says what to do.
@@ -320,11 +320,9 @@ class Storage:
         else:
             done(StorageError(f"the disk that holds {self.path} is not responding"))
 
-    def end_salvage(self) -> None:
-        """
-        Record that every readable batch in the replaced database has been salvaged.
-        """
-        self._queue_write(lambda: set_mark(self._connection, "salvage", 0))
+    def end_recovery(self) -> None:
+        """Record that a loss has been reported, and any replaced database salvaged."""
+        self._queue_write(lambda: repair.end_recovery(self._connection))
 
     def end_restore(self) -> None:
         """Record that the node has acted on ``StoredState.is_restored``."""

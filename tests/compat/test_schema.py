@@ -60,10 +60,11 @@ def test_recorded_key_value_store_keeps_its_rows_and_has_the_schema_of_a_new_one
     new = KeyValueFile(tmp_path / "new.db")
 
     with closing(recorded), closing(new):
-        rows = recorded.load().rows
+        saved = recorded.load()
+        rows = saved.rows
         new.save(SaveRows(purged_until_ms=0, rows=rows, marks=Marks()))
 
-    assert recorded.damaged_copy is None
+    assert not saved.marks.damaged_copy
     assert {row.key: row.value for row in rows} == {
         "flags/old": None,
         "flags/größe": b"large",

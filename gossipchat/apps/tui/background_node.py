@@ -18,7 +18,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.system.autostart import LoginItem, require_mounted
-from gossipchat.base.system.data_files import LOG_FILE
+from gossipchat.base.system.data_files import LOG_FILE, describe_unusable
 from gossipchat.base.system.platforms import (
     DETACHED,
     GOSSIPCHAT,
@@ -141,10 +141,8 @@ class BackgroundNode:
             flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
             return open_unless_symlink(self._log_path, flags)
         except OSError as exc:
-            raise RefusedError(
-                f"cannot use the data directory {self._data_dir}: {exc.strerror};"
-                " choose another with --data DIR"
-            ) from None
+            reason = describe_unusable(self._data_dir, exc)
+            raise RefusedError(f"{reason} (see --data)") from None
 
     def _poll_until_connected(self) -> Client:
         deadline = time.monotonic() + STARTUP_TIMEOUT

@@ -8,6 +8,7 @@ declarations. ``gossipchat.member.state_files`` reads and writes the small files
 A declaration can be used as a relative path: ``data_dir / IDENTITY_FILE``.
 """
 
+import os
 from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path, PurePosixPath
@@ -75,6 +76,14 @@ def declaration_of(name: str) -> DataFile | None:
     """Return the first declaration that matches a path within the data directory."""
     path = PurePosixPath("/", name)
     return next((file for file in DATA_FILES if path.match(f"/{file.name}")), None)
+
+
+def describe_unusable(data_dir: Path, exc: OSError) -> str:
+    """Say why a data directory cannot be created or written to, and what to do."""
+    # For an existing node, another directory would mean a new identity and no messages.
+    has_node = os.path.exists(data_dir / IDENTITY_FILE)
+    advice = "make it and its disk writable" if has_node else "choose another"
+    return f"cannot use the data directory {data_dir}: {exc.strerror}; {advice}"
 
 
 # --- Keys and messages ----------------------------------------------------------------

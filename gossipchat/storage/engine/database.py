@@ -799,6 +799,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``rooms``: how far chat has checked the private rooms, as MessagePack.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
+    - ``loss``: how data was lost, until the node has recovered. See ``repair.Loss``.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``admins``: a hash of the admins and removals that the actions were judged with.
     - ``probe``: random bytes that are written to force a sync, or to test a disk

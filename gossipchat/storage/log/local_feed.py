@@ -84,6 +84,11 @@ def has_marker(path: Path) -> bool:
     return _identify(_marker_path(path)) is not None
 
 
+def remove_marker(path: Path) -> None:
+    """Make a database count as a copy when it is next checked."""
+    _marker_path(path).unlink(missing_ok=True)
+
+
 def check_marker(database: sqlite3.Connection, path: Path) -> None:
     """Abandon the local feed if the database is a copy, and renew the marker file."""
     if may_be_copy(database, path):

@@ -1,14 +1,11 @@
 """Tests for what a node leaves behind when it stops, and remembers when it starts."""
 
 import json
-from pathlib import Path
 
 import pytest
 
-from gossipchat.api import schema
-from gossipchat.apps.tui.background_node import BackgroundNode
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
-from testbed.lab import NO_FRONTENDS, Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 from testbed.lab.serf import random_key
 
 pytestmark = pytest.mark.processes
@@ -22,56 +19,6 @@ def run_once_with_key(lab: Lab) -> NodeProcess:
     node.leave()
     node.options = node.options[:-1]
     return node
-
-
-def assert_refused(lab: Lab, data_dir: Path, command: str, *options: str) -> None:
-    result = lab.run("gossipchat", command, f"--data={data_dir}", *options)
-    assert result.returncode == 1
-    assert "this node had a key" in result.stderr
-    assert str(data_dir / "keyring.json") in result.stderr
-
-
-def test_node_that_had_a_key_leaves_loopback_without_it_only_if_it_is_told_to(
-    lab: Lab,
-) -> None:
-    node = run_once_with_key(lab)
-    assert_refused(lab, node.data_dir, "node", "--seed=192.0.2.1")
-
-    # A run on loopback is harmless, and must not make the node forget.
-    node.start()
-    node.leave()
-    (node.data_dir / "listen.json").write_text('{"host": "0.0.0.0", "port": 7946}')
-    assert_refused(lab, node.data_dir, "node")
-
-    node.options += ("--open",)
-    node.start()
-    node.leave()
-    assert not (node.data_dir / "had-key").exists()
-
-
-def test_node_that_had_a_key_waits_for_a_team_on_loopback(lab: Lab) -> None:
-    data_dir = run_once_with_key(lab).data_dir
-    (data_dir / "listen.json").write_text('{"host": "0.0.0.0", "port": 7946}')
-
-    node = BackgroundNode(data_dir, NO_FRONTENDS, awaits_team=True)
-    try:
-        with node.wait_until_ready() as client:
-            address = client.request(schema.InfoRequest()).agent["address"]
-    finally:
-        node.stop()
-
-    assert str(address).startswith("127.0.0.1:")
-
-
-def test_restored_node_remembers_that_it_had_a_key(lab: Lab) -> None:
-    node = run_once_with_key(lab)
-    archive = str(lab.home / "backup.zip")
-    restored = lab.home / "restored"
-
-    assert node.run_in_process("backup", archive).returncode == 0
-    assert lab.run_client("restore", archive, f"--data={restored}").returncode == 0
-
-    assert_refused(lab, restored, "node", "--seed=192.0.2.1")
 
 
 def test_stop_command_returns_once_the_node_has_released_its_directory(

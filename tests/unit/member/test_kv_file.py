@@ -33,7 +33,9 @@ def save(path: Path, *rows: Row, purged_until_ms: int = 0) -> None:
 
 def load(path: Path) -> tuple[SavedRows, Path | None]:
     with closing(KeyValueFile(path)) as file:
-        return file.load(), file.damaged_copy
+        saved = file.load()
+    name = saved.marks.damaged_copy
+    return saved, path.with_name(name) if name else None
 
 
 def test_rows_are_replaced_purged_and_loaded_again(path: Path) -> None:
@@ -89,7 +91,32 @@ def test_damaged_file_is_kept_aside_and_its_intact_rows_are_saved_again(
     assert damaged_copy.read_bytes() == damaged
     assert set(saved.rows) < set(ROWS)
     assert len(saved.rows) >= fewest_rows
-    assert load(path) == (saved, None)
+    assert load(path) == (saved, damaged_copy)
+    save(path)
+    assert load(path)[1] is None
+
+
+@pytest.mark.parametrize("is_log_left", [False, True])
+def test_replacement_that_was_interrupted_between_its_renames_is_finished(
+    path: Path, is_log_left: bool
+) -> None:
+    save(path, *ROWS)
+    path.write_bytes(overwrite_a_page(path.read_bytes()))
+    repaired, damaged_copy = load(path)
+    path.rename(f"{path}.new")
+    if is_log_left:
+        Path(f"{path}-wal").write_bytes(b"the damaged file's log")
+
+    assert load(path) == (repaired, damaged_copy)
+    assert Path(f"{damaged_copy}-wal").exists() == is_log_left
+
+
+def test_unfinished_replacement_is_ignored_if_the_file_has_been_deleted(
+    path: Path,
+) -> None:
+    Path(f"{path}.new").write_bytes(b"garbage" * 1000)
+
+    assert load(path) == (SavedRows(), None)
 
 
 def test_file_of_a_newer_release_is_refused_and_left_unchanged(path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
@@ -18,6 +19,8 @@ from gossipchat.storage.log.local_feed import MARKER_SUFFIX
 from gossipchat.storage.messages.pages import read_history
 from gossipchat.storage.people import read_people
 from gossipchat.storage.repair import (
+    Loss,
+    move_aside,
     recovery_notice,
     salvage,
     salvage_arrivals,
@@ -284,7 +287,7 @@ def test_second_repair_within_a_second_does_not_overwrite_the_first_file(
 ) -> None:
     batch = storage.write("1")
     first = storage.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
-    storage.raw.end_salvage()
+    storage.raw.end_recovery()
 
     second = storage.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
 
@@ -296,7 +299,9 @@ def test_second_repair_within_a_second_does_not_overwrite_the_first_file(
 def test_notice_of_a_repair_mentions_the_system_log_only_after_read_errors(
     is_disk_failing: bool,
 ) -> None:
-    notice = recovery_notice(Path("old"), is_disk_failing=is_disk_failing)
+    loss = Loss.UNREADABLE if is_disk_failing else Loss.CORRUPT
+
+    notice = recovery_notice(loss, Path("new"), Path("old"))
 
     assert ("dmesg" in notice) == is_disk_failing
 
@@ -378,10 +383,57 @@ def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     assert salvaged_batches(old_path) == intact
 
     state = storage.restart()
-    assert (state.salvage_from, state.recovery_notice) == (old_path, "")
-    storage.raw.end_salvage()
-    assert storage.restart().salvage_from is None
+    assert state.salvage_from == old_path
+    assert str(old_path) in state.recovery_notice
+    storage.raw.end_recovery()
+    state = storage.restart()
+    assert (state.salvage_from, state.recovery_notice) == (None, "")
     assert old_path.read_bytes() == content
+
+
+@pytest.mark.parametrize("is_log_left", [False, True])
+def test_repair_that_was_interrupted_between_its_renames_is_finished(
+    storage: BlockingStorage, is_log_left: bool
+) -> None:
+    storage.remember(PersistCounter("clock", 5))
+    batch = storage.write("1")
+    storage.raw.close()
+    move_aside(storage.path, WALL)
+    storage.path.rename(f"{storage.path}.new")
+    if is_log_left:
+        Path(f"{storage.path}-wal").write_bytes(b"the old file's log")
+
+    state = storage.restart()
+
+    assert f"has been moved to {state.salvage_from}" in state.recovery_notice
+    assert Path(f"{state.salvage_from}-wal").exists() == is_log_left
+    assert salvaged_batches(state.salvage_from) == [batch]
+    assert state.counters == {"clock": 5}
+
+
+@pytest.mark.parametrize("missing_bytes", [1, 100, PAGE_SIZE, 10 * PAGE_SIZE + 7])
+def test_database_that_was_cut_short_is_repaired(
+    storage: BlockingStorage, missing_bytes: int
+) -> None:
+    storage.write("1")
+    storage.raw.close()
+    os.truncate(storage.path, storage.path.stat().st_size - missing_bytes)
+
+    assert "is corrupt" in storage.restart().recovery_notice
+
+
+@pytest.mark.parametrize("lose", [Path.unlink, lambda path: path.write_bytes(b"")])
+def test_lost_database_is_reported_at_every_start_until_the_recovery_has_ended(
+    storage: BlockingStorage, lose: Callable[[Path], object]
+) -> None:
+    assert not storage.state.recovery_notice
+    storage.raw.close()
+    lose(storage.path)
+
+    for _ in range(2):
+        assert "was missing or empty" in storage.restart().recovery_notice
+    storage.raw.end_recovery()
+    assert not storage.restart().recovery_notice
 
 
 def test_salvage_of_a_missing_or_zeroed_file_yields_nothing(tmp_path: Path) -> None:

@@ -134,12 +134,12 @@ class ChatStorage:
             self._settings.data / DATABASE_FILE,
             on_crash=partial(self._reactor.callFromThread, self._storage_crashed),
         )
-        self._spare = SpareMemberFile(files, self._settings.data)
+        self._spare = SpareMemberFile(files)
         spare, _ = self._spare.open()
         self.stored = self.database.open(
-            wall_ms(), local_author=transport.key, has_run=self._spare.existed
+            wall_ms(), local_author=transport.key, has_run=self._spare.had_database
         )
-        self._spare.create()
+        self._spare.record_database()
         members = {member.name: member for member in self.stored.members}
         for member in spare:
             members.setdefault(member.name, member)
@@ -347,6 +347,12 @@ class ChatStorage:
         if stored.salvage_from is not None:
             holds = self._peer.replication.holds
             add_job(maintenance.salvage, stored.salvage_from, holds)
+        elif stored.recovery_notice:
+            add_job(self._end_recovery)
+
+    async def _end_recovery(self) -> None:
+        """Forget the loss of data, now that a run has started and can report it."""
+        self.database.end_recovery()
 
     def _write_other_files(self) -> None:
         """Save the files that a commit depends on. This runs on the writer thread."""

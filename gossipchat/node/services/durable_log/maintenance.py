@@ -159,7 +159,7 @@ class StorageMaintenance(Struct):
             with suppress(GossipChatError):  # The status reports a failing disk.
                 await call_in_worker(self.reactor, self.storage.write, write)
             await deferLater(self.reactor, SALVAGE_STEP_PAUSE)
-        self.storage.end_salvage()
+        self.storage.end_recovery()
 
     async def _salvage_round(
         self, corrupt_path: Path, holds: Callable[[EntryId], bool]

@@ -85,7 +85,7 @@ class Harness(Reactor):
     def remember(self, facts: list[object]) -> None:
         self.fed += facts
 
-    def end_salvage(self) -> None:
+    def end_recovery(self) -> None:
         self.fed.append("salvage ended")
 
 

@@ -1,0 +1,57 @@
+"""
+Notice that a database's write-ahead log has lost transactions since a crash.
+
+SQLite silently ignores a log from its first damaged frame on, because it cannot tell
+that from a write that the crash interrupted. But the log's index, in the ``-shm`` file,
+counts a transaction only once it is synced, and stays as it is until the database is
+next opened. See https://sqlite.org/walformat.html#the_wal_index_header.
+"""
+
+import sqlite3
+import struct
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+_HEADER = struct.Struct("=16x I 12x 8s 56x I")
+
+
+class _Index(NamedTuple):
+    frame_count: int
+    salt: bytes
+    """Changes whenever the log starts again from its beginning."""
+    checkpointed_count: int
+
+
+def has_lost_commits(path: Path) -> bool:
+    """
+    Return whether a crashed database's log lacks transactions that were committed.
+
+    This process must not have the database open, because closing a file releases all of
+    its POSIX locks. Only the first call can tell, because it rebuilds the index.
+    """
+    before = _read_index(path)
+    if before is None or before.frame_count <= before.checkpointed_count:
+        return False
+    # Unlike a writer, a reader leaves the log in place when it closes.
+    uri = f"{path.absolute().as_uri()}?mode=ro"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as reader:
+        reader.execute("PRAGMA schema_version")
+    after = _read_index(path)
+    if after is None:
+        return False
+    # The index is never synced, so after a power cut it may describe an earlier log.
+    is_later_log = after.frame_count > 0 and after.salt != before.salt
+    return after.frame_count < before.frame_count and not is_later_log
+
+
+def _read_index(path: Path) -> _Index | None:
+    try:
+        with open(f"{path}-shm", "rb") as file:
+            header = file.read(_HEADER.size)
+        frame_count, salt, checkpointed_count = _HEADER.unpack(header)
+    except (OSError, struct.error):
+        return None
+    return _Index(
+        frame_count=frame_count, salt=salt, checkpointed_count=checkpointed_count
+    )
