@@ -299,8 +299,8 @@ def lost_team_advice(data_dir: Path) -> str:
     # Moving less than the whole directory would leave the team's messages unprotected.
     return (
         f"move {data_dir} aside, and then restore a backup"
-        f" (`{command_for(data_dir, 'restore FILE')}`) or join the team again with a"
-        " new code"
+        f" (`{command_for(data_dir, 'restore FILE')}`), or have this device removed"
+        " from the team and join it again with a new code"
     )
 
 

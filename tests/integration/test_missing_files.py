@@ -1,8 +1,8 @@
 """With any one of its files missing, a protected node refuses or stays protected."""
 
+import contextlib
 import shutil
 import socket
-from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -21,7 +21,7 @@ NAME = "annas-own-laptop"
 class Eavesdropper:
     """A stranger who has taken over the address of a member."""
 
-    def __init__(self, address: Address, sockets: ExitStack) -> None:
+    def __init__(self, address: Address, sockets: contextlib.ExitStack) -> None:
         self._sockets = sockets
         self._server = sockets.enter_context(socket.create_server(address))
         self._server.setblocking(False)
@@ -32,14 +32,14 @@ class Eavesdropper:
 
     def listen(self) -> bytes:
         """Return what has arrived since the last call, and add it to ``heard``."""
-        with suppress(BlockingIOError):
+        with contextlib.suppress(BlockingIOError):
             while True:
                 connection, _ = self._server.accept()
                 self._sources.append(self._sockets.enter_context(connection))
         new = b""
         for source in self._sources:
             source.setblocking(False)
-            with suppress(OSError):
+            with contextlib.suppress(OSError):
                 while data := source.recv(65536):
                     new += data
         self.heard += new
@@ -64,7 +64,7 @@ class MissingFileTests(NodeTestCase):
             await anna.member.kv.write("flag", b"on")
         await anna.stopService()
         await ben.stopService()
-        sockets = ExitStack()
+        sockets = contextlib.ExitStack()
         self.addCleanup(sockets.close)
         return Eavesdropper(ben.member.address, sockets)
 

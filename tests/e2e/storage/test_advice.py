@@ -18,6 +18,7 @@ import pytest
 
 from gossipchat.base.system.data_files import DATA_FILES, IfDamaged
 from gossipchat.member.monitoring.warning_list import COPIED_KEY_DETAIL
+from gossipchat.storage.engine.database import connect, get_mark
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import UnconfiguredNode, found_team, invite, start_alone
 from testbed.lab.serf import random_key
@@ -99,18 +100,19 @@ def assert_starts_as_protected_member(node: NodeProcess, peer: NodeProcess) -> N
     assert_protected_member(node, peer)
 
 
-def join_again(node: UnconfiguredNode, owner: NodeProcess) -> None:
+def join_again(node: UnconfiguredNode, owner: NodeProcess, **fields: object) -> None:
     node.start()
     assert node.texts() == [], "a node without a team has the team's messages"
-    node.accept(owner.request("invite")["code"])
+    node.accept(owner.request("invite")["code"], **fields)
     assert_protected_member(node, owner)
 
 
 def test_every_file_that_stops_a_node_has_its_advice_followed_here() -> None:
     stopping = {file.name for file in DATA_FILES if file.if_damaged is IfDamaged.STOP}
-    with_own_test = {"keyring.json", "web.pem", "irc.pem", "recovery-key.txt"}
+    with_own_test = {"keyring.json", "web.pem", "recovery-key.txt"}
+    without_advice = {"irc.pem"}
 
-    assert stopping == {*TEAM_ESSENTIALS, *SPARE_FILES, *with_own_test}
+    assert stopping == {*TEAM_ESSENTIALS, *SPARE_FILES, *with_own_test, *without_advice}
 
 
 # --- A team's device ------------------------------------------------------------------
@@ -143,7 +145,8 @@ def test_device_that_lost_its_team_is_restored_or_joins_again(
     assert_starts_as_protected_member(anna, owner)
     assert anna.stop() == 0
 
-    assert "or join the team again with a new code" in damage_and_move_aside()
+    assert "have this device removed" in damage_and_move_aside()
+    assert owner.request("remove", user="anna")["is_done"]
     join_again(anna, owner)
 
 
@@ -208,7 +211,7 @@ def test_cloned_device_joins_again_without_its_data_directory(
 
     move_aside(anna.data_dir)
 
-    join_again(anna, owner)
+    join_again(anna, owner, nick="the-clone")
 
 
 def test_owner_works_after_moving_the_recovery_key_away(
@@ -342,13 +345,11 @@ def test_member_repairs_its_database_after_a_backup_has_found_it_corrupt(
     assert_starts_as_protected_member(anna, seed)
     old_file = find(r"moved to (\S+);.* delete the file once a restart", anna.output())
 
-    def is_cleared_by_a_restart() -> bool:
-        lab.wait_for(lambda: SECRET in anna.texts())
-        assert anna.stop() == 0
-        anna.restart()
-        return "data_damaged" not in anna.warning_codes()
-
-    lab.wait_for(is_cleared_by_a_restart)
+    with closing(connect(path, mode="ro")) as database:
+        lab.wait_for(lambda: not get_mark(database, "salvage"))
+    assert anna.stop() == 0
+    anna.restart()
+    assert "data_damaged" not in anna.warning_codes()
     os.unlink(old_file)
     assert_protected_member(anna, seed)
 
@@ -380,21 +381,14 @@ def test_member_stops_warning_after_its_former_advertise_option_is_deleted(
     assert "network_setup" not in anna.warning_codes()
 
 
-@pytest.mark.parametrize(
-    ("name", "option"),
-    [
-        ("web.pem", "--web=tcp:0:interface=0.0.0.0"),
-        ("irc.pem", "--irc=tcp:0:interface=0.0.0.0"),
-    ],
-)
-def test_member_gets_a_new_certificate_after_deleting_a_damaged_one(
-    cluster: tuple[NodeProcess, NodeProcess], name: str, option: str
+def test_web_ui_gets_a_new_certificate_after_a_damaged_one_is_deleted(
+    cluster: tuple[NodeProcess, NodeProcess],
 ) -> None:
     seed, anna = cluster
-    (anna.data_dir / name).write_text("garbage")
-    anna.options += (option,)
+    (anna.data_dir / "web.pem").write_text("garbage")
+    anna.options += ("--web=tcp:0:interface=0.0.0.0",)
 
     os.unlink(find(r"certificate (\S+):.* delete it", startup_error(anna)))
 
     assert_starts_as_protected_member(anna, seed)
-    assert (anna.data_dir / name).exists()
+    assert (anna.data_dir / "web.pem").exists()

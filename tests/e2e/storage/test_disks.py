@@ -146,10 +146,31 @@ def test_node_refuses_to_start_on_a_read_only_disk(lab: Lab, disk: Path) -> None
     result = lab.run(*sick.command())
     assert result.returncode == 1
     assert str(disk) in result.last_line
+    # Another directory would give the node a new identity.
+    for error in (result, lab.run("gossipchat", "web", f"--data={disk}")):
+        assert "make it and its disk writable" in error.last_line
 
     subprocess.run(["mount", "-o", "remount,bind,rw", disk], check=True)
     sick.restart()
     assert sick.ids() == [first_id]
+
+
+def test_node_stops_cleanly_if_its_socket_cannot_be_deleted(
+    lab: Lab, disk: Path
+) -> None:
+    """A disk cannot be remounted read-only while in use, so a second mount hides it."""
+    sick = lab.start("sick")
+    sick.say("before")
+    subprocess.run(["mount", "--bind", disk, disk], check=True)
+    try:
+        subprocess.run(["mount", "-o", "remount,bind,ro", disk], check=True)
+        assert sick.stop() == 0
+    finally:
+        subprocess.run(["umount", disk], check=True)
+
+    assert "Traceback" not in sick.output()
+    sick.restart()
+    assert sick.texts() == ["before"]
 
 
 @pytest.mark.parametrize("ending", ["stopped", "killed", "killed, without an index"])

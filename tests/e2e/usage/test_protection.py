@@ -32,7 +32,7 @@ COMMANDS = {
     "chat": ("--plain",),
     "web": (),
     "invite": ("--yes",),
-    "accept": (CODE, "--yes"),
+    "accept": ("--yes",),
     "server run": (),
     "autostart on": (),
 }
@@ -69,7 +69,8 @@ data = sys.argv[1]
 def start_in_every_way(lab: Lab, data: Path) -> Iterator[tuple[str, CommandResult]]:
     data_option = f"--data={data}"
     for command, arguments in COMMANDS.items():
-        yield command, lab.run("gossipchat", *command.split(), data_option, *arguments)
+        words = (*command.split(), data_option, *arguments)
+        yield command, lab.run("gossipchat", *words, stdin=CODE)
     for options in NODE_OPTIONS:
         yield str(options), lab.run(*TWISTD_FOREGROUND, data_option, *options)
     yield "daemon", lab.run("twistd", "gossipchat", data_option)
