@@ -6,17 +6,43 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 6 * * 1"  # Advisories appear without any change here. Only the audit runs.
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
+  # This needs the internet, so .ci/run does not include it.
+  audit:
+    name: Audit the ${{ matrix.versions }} versions
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {versions: lowest, requirements: lowest.txt}
+          - {versions: pinned, requirements: test.txt}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.11"
+      - run: python -m pip install pip-audit==2.10.1
+      - run: >-
+          pip-audit --strict --no-deps --disable-pip
+          --requirement tools/requirements/${{ matrix.requirements }}
+
   linux:
     name: Linux (${{ matrix.part }})
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
@@ -44,6 +70,7 @@ jobs:
 
   versions:
     name: Main suite, Python ${{ matrix.python }}
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
@@ -64,6 +91,7 @@ jobs:
 
   wheel:
     name: Build the wheel
+    if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
