@@ -146,7 +146,7 @@ def test_device_that_lost_its_team_is_restored_or_joins_again(
     assert anna.stop() == 0
 
     assert "have this device removed" in damage_and_move_aside()
-    assert owner.request("remove", user="anna")["is_done"]
+    assert owner.request("remove", user="anna", out_of_date=True)["is_done"]
     join_again(anna, owner)
 
 

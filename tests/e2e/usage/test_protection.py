@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import gossipchat
-from gossipchat import Cluster, GossipChatError
+from gossipchat import Cluster, GossipChatError, UsageError
 from gossipchat.apps.cli.commands import load_commands
 from gossipchat.apps.cli.group import CATALOG
 from gossipchat.base.types import Address, AuthorKey
@@ -183,7 +183,7 @@ def test_library_member_remembers_its_key_until_it_is_told_to_be_open(lab: Lab) 
     with Cluster(data=data, keyring=[random_key()]):
         assert (data / "had-key").exists()
 
-    with pytest.raises(GossipChatError, match="had a key"):
+    with pytest.raises(UsageError, match="had a key"):
         Cluster(data=data).start()
     assert "had a key" in lab.run("gossipchat", "node", f"--data={data}").last_line
     for is_open in (True, False):
