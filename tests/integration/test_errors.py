@@ -241,7 +241,7 @@ class TwistedErrorTests(IntegrationTestCase):
 
 
 class BlockingErrorTests(TwistedErrorTests):
-    cluster_class = Cluster
+    cluster_class: Any = Cluster
 
     def setUp(self) -> None:
         self.pool = ThreadPool(minthreads=0)

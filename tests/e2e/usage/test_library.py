@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat import Cluster
+from gossipchat import Cluster, RefusedError, UsageError
 from testbed.lab import Lab
+from testbed.lab.invites import found_team, invite
 from tests.e2e.usage.examples import EXAMPLES, REGISTRY_EXAMPLE, Program
 
 pytestmark = pytest.mark.processes
@@ -216,3 +217,27 @@ def current_jobs(log: Path) -> list[str]:
     lines = complete_lines.split("\n")
     lists = [line for line in lines if not line or line.startswith("job-")]
     return lists[-1].split() if lists else []
+
+
+def test_program_joins_a_team_only_with_a_directory_that_has_accepted_an_invite(
+    lab: Lab,
+) -> None:
+    owner = found_team(lab, "anna")
+    with (
+        Cluster(seeds=[owner.address]) as stranger,
+        pytest.raises(RefusedError, match="accept an invite in a data directory"),
+    ):
+        stranger.join()
+    invited = invite(owner, "ben")
+    invited.stop()
+
+    with pytest.raises(UsageError, match="cannot be used in a team"):
+        Cluster(data=invited.data_dir, open=True).start()
+    with Cluster(data=invited.data_dir, seeds=[owner.address]) as member:
+        member.joined()
+
+        assert "anna" in [each.name for each in member.members() if each.is_live]
+        with pytest.raises(UsageError, match="a team has no key-value store"):
+            member.kv()
+        with pytest.raises(UsageError, match="team"):
+            member.keyring("list")
