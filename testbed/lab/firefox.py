@@ -171,10 +171,15 @@ class Firefox:
 
     def wait_for_notification(self, title: str, body: str) -> None:
         """Wait until a notification is on the screen."""
-        self._lab.wait_for(
-            lambda: [title, body] in self._run_privileged(_LIST_ALERTS),
-            f"Firefox shows the notification {body!r}",
-        )
+        try:
+            self._lab.wait_for(
+                lambda: [title, body] in self._run_privileged(_LIST_ALERTS),
+                f"Firefox shows the notification {body!r}",
+            )
+        except AssertionError as exc:
+            exc.add_note(f"It shows: {self._run_privileged(_LIST_ALERTS)}")
+            exc.add_note(self.run("return document.body.innerText"))
+            raise
 
     def click_notification(self) -> None:
         """Click the notification that is on the screen."""

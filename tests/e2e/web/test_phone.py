@@ -7,7 +7,7 @@ from selenium.webdriver.common.keys import Keys
 
 from testbed.lab import NodeProcess
 from testbed.lab.firefox import Firefox, MarionetteError
-from testbed.lab.nat import NatLab
+from testbed.lab.nat import HTTPS_PORT, NatLab
 from testbed.lab.pebble import Pebble
 from testbed.lab.push import Phone, PushService
 from testbed.lab.servers import DOMAIN, TeamWithServer
@@ -39,9 +39,17 @@ def sign_in_and_subscribe(firefox: Firefox, link: str) -> None:
     firefox.click("Preferences")
     firefox.click("Show notifications")
     firefox.click("Show the text of private messages")
+
+
+def check_notification_needs_no_request(lab: NatLab, firefox: Firefox) -> None:
+    """Send a test notification while the server answers no new connection."""
+    new_connections = f"tcp dport {HTTPS_PORT} tcp flags syn"
+    lab.network.packet_filter.drop_matching(lab.host_of("hub"), new_connections)
     firefox.click("Send a test notification")
-    firefox.wait_for_text("Sent.", "dialog")
+    # This comes first, because Firefox closes a notification after 20 seconds.
     firefox.wait_for_notification("gossipchat", "Notifications work on this device.")
+    firefox.wait_for_text("Sent.", "dialog")
+    lab.heal()
 
 
 def test_person_whose_laptop_is_off_is_notified_and_replies_as_herself(
@@ -66,6 +74,8 @@ def test_person_whose_laptop_is_off_is_notified_and_replies_as_herself(
             firefox.trust(pebble.root)
             lab.wait_for(lambda: can_open_app(firefox), "the certificate is trusted")
             sign_in_and_subscribe(firefox, phone_link(anna))
+            lab.wait_for(lambda: service.channels, "the browser subscribes")
+            check_notification_needs_no_request(lab, firefox)
             firefox.open("about:blank")
             (channel,) = service.channels.values()
 

@@ -72,8 +72,9 @@ async function fetchPage(request) {
 async function show({ title, body, message, conversation, outage }) {
   // With the message as its tag, a notification that arrives by several ways alerts only once.
   const tag = outage || message;
-  const options = { body, tag, data: conversation, icon: `${STATIC_URL}icon-192.png` };
-  await worker.registration.showNotification(title, options);
+  // There is no icon, because Firefox would show nothing until it had fetched one. That request
+  // bypasses this worker's cache, and hangs while the node is unreachable.
+  await worker.registration.showNotification(title, { body, tag, data: conversation });
   for (const earlier of await worker.registration.getNotifications()) {
     if (conversation && earlier.data === conversation && earlier.tag !== tag) earlier.close();
   }

@@ -13,7 +13,7 @@ import { preference } from "../state/preferences.js";
 import { updatePush } from "../state/push.js";
 import { workerRegistration } from "../state/worker.js";
 import { Button } from "../ui/button.js";
-import { Icon, LOGO_URL } from "../ui/icons.js";
+import { Icon } from "../ui/icons.js";
 import { MenuItem } from "../ui/menu.js";
 import { errorText, showError, showToast } from "../ui/toast.js";
 import { computed, effect, html, signal } from "../vendor/preact.js";
@@ -145,7 +145,7 @@ export async function showNotification(notification) {
   const tag = outage || message;
   shownByPage.get(outage || conversation)?.close();
   // Phones refuse this. The tag stops several tabs from each showing the notification.
-  const shown = new Notification(title, { body, tag, data: conversation, icon: LOGO_URL });
+  const shown = new Notification(title, { body, tag, data: conversation });
   shown.onclick = () => {
     window.focus();
     openNotifiedMessage(message);

@@ -2,7 +2,7 @@
 
 import { html } from "../vendor/preact.js";
 
-export const LOGO_URL = new URL("../icon.svg", import.meta.url).href;
+const LOGO_URL = new URL("../icon.svg", import.meta.url).href;
 
 export const ICON_PATHS = {
   arrowDown: "M10 4v11.5M5 10.5l5 5 5-5",
