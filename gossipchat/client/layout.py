@@ -7,7 +7,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.chat.model import spans
-from gossipchat.chat.model.delimiters import Delimiter
 from gossipchat.chat.model.spans import Span
 
 
@@ -54,7 +53,7 @@ _STYLE_OF: dict[type, Style] = {
     spans.Mention: Style.MENTION,
     spans.Here: Style.MENTION,
     spans.Match: Style.MATCH,
-    Delimiter: Style.DELIMITER,
+    spans.Delimiter: Style.DELIMITER,
 }
 
 

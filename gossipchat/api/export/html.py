@@ -19,7 +19,6 @@ from gossipchat.api.export.timeline import (
 from gossipchat.base.types import escape_invisible
 from gossipchat.chat.model import spans
 from gossipchat.chat.model.bodies import MessageKind
-from gossipchat.chat.model.delimiters import Delimiter, split_delimiters
 from gossipchat.node.services.messaging.outage_history import ContactChange
 
 _ELEMENTS: dict[type, str] = {
@@ -118,7 +117,7 @@ def _message_html(entry: TimelineMessage, image: tuple[str, bytes] | None) -> st
     if entry.placeholder:
         parts.append(_element("div", "event", entry.placeholder))
     else:
-        text = _spans_html(split_delimiters(message.spans))
+        text = _spans_html(spans.split_delimiters(message.spans))
         if message.kind is MessageKind.EMOTE:
             text = f"<em>{text}</em>"
         parts.append(f'<div class="text" dir="auto">{text}</div>')
@@ -150,7 +149,7 @@ def _span_html(span: spans.Span) -> str:
         url = _escape(span.url)
         link = f'<a href="{url}" rel="noreferrer">{inner}</a>'
         return f'{link} <bdi class="note">({url})</bdi>' if span.hides_url else link
-    if isinstance(span, Delimiter):
+    if isinstance(span, spans.Delimiter):
         return _element("span", "delimiter", span.text)
     if isinstance(span, spans.Card):
         return f'<div class="card {span.severity}">{inner}</div>'

@@ -17,8 +17,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
-from gossipchat.chat.model.delimiters import split_delimiters
-from gossipchat.chat.model.spans import Spans, Text, plain_text
+from gossipchat.chat.model.spans import Spans, Text, plain_text, split_delimiters
 from gossipchat.client.formatting import (
     INDENT,
     TAB_WIDTH,

@@ -12,6 +12,7 @@ needed around them. Text can contain line breaks.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 
@@ -23,6 +24,9 @@ from gossipchat.team.person import PersonId
 AT_SIGNS = "@＠"
 """The characters that start a mention. Japanese keyboards produce the second."""
 
+_OPENING_BACKTICKS = re.compile(r"``?\Z")
+_CLOSING_BACKTICKS = re.compile(r"``?")
+
 
 class _Span(Struct, frozen=True, omit_defaults=True, tag_field="type"):
     """The options that all spans share."""
@@ -32,6 +36,10 @@ class Text(_Span, frozen=True, tag="text"):
     """Literal text."""
 
     text: str
+
+
+class Delimiter(Text, frozen=True):
+    """Backticks or an asterisk, for display only. See ``split_delimiters``."""
 
 
 class Code(_Span, frozen=True, tag="code"):
@@ -274,3 +282,54 @@ def plain_text(spans: Iterable[Span]) -> str:
         else:
             parts.append(span.text)
     return "".join(parts)
+
+
+def split_delimiters(spans: Spans) -> Spans:
+    """
+    Return a copy of a tree in which each delimiter of code or italics is its own span.
+
+    The parser leaves backticks and single asterisks in the text, because they could be
+    part of a command, as in ``rm *backup*``. A screen whose text gets copied dims them.
+    The web UI finds them in ``spans.js``.
+    """
+    result: list[Span] = []
+    for index, span in enumerate(spans):
+        if isinstance(span, Text):
+            previous = spans[index - 1] if index else None
+            following = spans[index + 1] if index + 1 < len(spans) else None
+            result += _split_backticks(span.text, previous, following)
+        elif isinstance(span, Container):
+            children = split_delimiters(span.children)
+            if isinstance(span, Italic):
+                children = _split_asterisks(children)
+            result.append(replace(span, children=children))
+        else:
+            result.append(span)
+    return tuple(result)
+
+
+def _split_backticks(text: str, previous: Span | None, following: Span | None) -> Spans:
+    start = 0
+    end = len(text)
+    if _is_code(previous) and (closing := _CLOSING_BACKTICKS.match(text)):
+        start = closing.end()
+    if _is_code(following) and (opening := _OPENING_BACKTICKS.search(text, start)):
+        end = opening.start()
+    parts = (Delimiter(text[:start]), Text(text[start:end]), Delimiter(text[end:]))
+    return tuple(part for part in parts if part.text)
+
+
+def _is_code(span: Span | None) -> bool:
+    if isinstance(span, Match):
+        return any(map(_is_code, span.children))
+    return isinstance(span, Code)
+
+
+def _split_asterisks(spans: Spans) -> Spans:
+    asterisk = Delimiter("*")
+    match spans:
+        case [Text(text)] if len(text) > 2 and text[0] == text[-1] == "*":
+            return (asterisk, Text(text[1:-1]), asterisk)
+        case [Text(first), *middle, Text(last)] if first[:1] == last[-1:] == "*":
+            return (asterisk, Text(first[1:]), *middle, Text(last[:-1]), asterisk)
+    return spans
