@@ -13,7 +13,7 @@ from functools import partial
 
 from gossipchat.gossip.membership.events import FellBehind
 from gossipchat.member.driver import STALL_THRESHOLD
-from gossipchat.member.net.backlog import Backlog
+from gossipchat.member.net.backlog import BacklogMonitor
 from gossipchat.member.net.transport import (
     MAX_DATAGRAMS_PER_TURN,
     MAX_UNINTERRUPTED_SECONDS,
@@ -63,7 +63,7 @@ class Cpu:
         self._scheduler = host.network.scheduler
         self._on_stall = on_stall
         self._on_backlog = on_backlog
-        self._backlog = Backlog()
+        self._backlog = BacklogMonitor()
         self._timers: list[Callback] = []
         self._inputs: list[Callback] = []
         self._datagrams: deque[tuple[int, Callback]] = deque()
@@ -112,7 +112,7 @@ class Cpu:
         self._datagrams.clear()
         self._rest_of_turn.clear()
         self._udp_buffer_used = 0
-        self._backlog = Backlog()
+        self._backlog = BacklogMonitor()
         self._is_scheduled = False
 
     def _schedule(self) -> None:

@@ -20,7 +20,7 @@ SUFFICIENT_RATE = 500
 acks draw, and it empties a full receive buffer in 20 s, without losing any event."""
 
 
-class Backlog:
+class BacklogMonitor:
     """The reading that a node has done since its socket was last empty."""
 
     def __init__(self) -> None:
