@@ -52,7 +52,7 @@ from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers
 from tests.e2e.hostile.entries import FLOODS, Attacker, Target
 from tests.inline_team import InlineTeam, forge_entry
-from tests.line_counts import count_lines
+from tests.line_counts import count_allocated_bytes, count_lines
 
 GROWTH = 4
 """The ratio between the two amounts. A quadratic cost grows by its square."""
@@ -88,6 +88,7 @@ class Scene:
         self.team.disconnect("server")
         self.writer = self.team.thief("mallory")
         self.phone.conversations.watch(lambda _: None)
+        result_of(self.phone.conversations.refresh())
         self.phone.do_not_disturb.watch(lambda _: None)
         self.team.run()
 
@@ -324,6 +325,23 @@ def test_cost_of_valid_input_grows_no_faster_than_its_size(
 
     for measure, before, after in zip(Cost._fields, small, large, strict=True):
         assert after <= MAX_COST_GROWTH * before, measure
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["muted-people", "marked-rooms", "unread-from"])
+def test_host_copies_no_table_for_each_choice(name: str) -> None:
+    """A copy is one line, and is freed again, so the general check cannot see it."""
+    allocated = []
+    for batch_count in (24, GROWTH * 24):
+        with closing(Scene()) as scene:
+            batches = flood(scene, name, batch_count)
+            inject = partial(
+                scene.team.inject, "server", *batches, per_frame=len(batches)
+            )
+            allocated.append(count_allocated_bytes(inject))
+    small, large = allocated
+
+    assert large <= MAX_COST_GROWTH * small
 
 
 @pytest.mark.full
