@@ -56,7 +56,7 @@ def require_protection(settings: NodeSettings, *, has_key: bool = False) -> None
         )
     if is_in_team(data):
         # The roster would not know a new identity.
-        if not os.path.lexists(data / IDENTITY_FILE):
+        if not os.path.exists(data / IDENTITY_FILE):
             raise StorageError(
                 f"{data / IDENTITY_FILE} is missing; {lost_team_advice(data)}"
             )

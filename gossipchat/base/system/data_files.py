@@ -98,7 +98,7 @@ IDENTITY_FILE = DataFile(
     is_backed_up=True,
     belongs_to_identity=True,
     if_damaged=IfDamaged.STOP,
-    loss="the node starts with a new identity, which cannot be in a team",
+    loss="the node starts with a new identity, unless it is in a team",
     is_essential=True,
 )
 

@@ -9,7 +9,7 @@ next opened. See https://sqlite.org/walformat.html#the_wal_index_header.
 
 import sqlite3
 import struct
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,8 +35,11 @@ def has_lost_commits(path: Path) -> bool:
         return False
     # Unlike a writer, a reader leaves the log in place when it closes.
     uri = f"{path.absolute().as_uri()}?mode=ro"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as reader:
-        reader.execute("PRAGMA schema_version")
+    try:
+        with closing(sqlite3.connect(uri, uri=True)) as reader:
+            reader.execute("PRAGMA schema_version")
+    except sqlite3.Error:
+        return False  # The index may be half built. The caller will meet the error too.
     after = _read_index(path)
     if after is None:
         return False

@@ -4,24 +4,29 @@ Follow each error that says to move, delete or replace a file, to the letter.
 The node must end up as a working member, and must not be open at any step.
 """
 
+import ast
 import json
 import os
 import re
 import shlex
 import shutil
 import sqlite3
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
 
+import gossipchat
 from gossipchat.base.system.data_files import DATA_FILES, IfDamaged
 from gossipchat.member.monitoring.warning_list import COPIED_KEY_DETAIL
 from gossipchat.storage.engine.database import connect, get_mark
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import UnconfiguredNode, found_team, invite, start_alone
 from testbed.lab.serf import random_key
+from testbed.lab.servers import add_server, paste_server_code, start_server
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 
@@ -36,6 +41,35 @@ SPARE_FILES = (
     "team/invites.json",
 )
 """The other files whose damage stops a node or a feature, but can be moved aside."""
+
+ADVICE = re.compile(
+    r"(?<!cannot )\b([Mm]ove|delete) (it|its|the|that)? ?"
+    r"(\{\}|\S*file|(data )?directory|\S+ aside)"
+    r"|\b(move it aside|move it elsewhere|delete it to get|put the file back)\b"
+    r"|Replace it with a copy|copy the cluster's keyring|in another data directory"
+)
+
+ADVISERS = {
+    "apps/cli/commands/keys.py": "move the keyring away to create another",
+    "apps/cli/commands/team.py": "move the recovery key",
+    "apps/cli/invites.py": "move the recovery key",
+    "base/errors.py": "start in another directory, as this one's format is too old",
+    "base/system/database_errors.py": "move a foreign database, or put one back",
+    "base/warnings.py": "move the recovery key",
+    "daemon/service.py": "delete the keyring to use encrypt_key",
+    "frontends/web/server.py": "delete a damaged certificate",
+    "member/data_dir.py": "replace a damaged keyring",
+    "member/kv_file.py": "put the store's file back",
+    "member/monitoring/warning_list.py": "move a cloned identity aside",
+    "member/protection.py": "copy a lost keyring",
+    "member/state_files.py": "move a damaged file, or a device's directory, aside",
+    "node/backup.py": "delete the database's marker, or move a directory aside",
+    "node/datadir/auto_listen.py": "delete advertise.json",
+    "node/services/team/add_server.py": "delete a removed server's directory",
+    "node/services/team/cluster_kind.py": "delete a server's options",
+    "storage/repair.py": "delete the database that a repair has replaced",
+}
+"""The modules whose messages match ``ADVICE``, and what the tests below follow."""
 
 
 @pytest.fixture
@@ -54,6 +88,20 @@ def cluster(lab: Lab) -> tuple[NodeProcess, NodeProcess]:
     seed, anna = lab.cluster("seed", "anna")
     share_a_secret(seed, anna)
     return seed, anna
+
+
+def messages_in(path: Path) -> Iterator[str]:
+    """Yield a module's strings other than docstrings, with ``{}`` for each value."""
+    nodes = list(ast.walk(ast.parse(path.read_bytes())))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    for node in nodes:
+        if isinstance(node, ast.JoinedStr):
+            yield "".join(
+                str(part.value) if isinstance(part, ast.Constant) else "{}"
+                for part in node.values
+            )
+        elif isinstance(node, ast.Constant) and node not in docstrings:
+            yield str(node.value)
 
 
 def share_a_secret(peer: NodeProcess, node: NodeProcess) -> None:
@@ -113,6 +161,17 @@ def test_every_file_that_stops_a_node_has_its_advice_followed_here() -> None:
     without_advice = {"irc.pem"}
 
     assert stopping == {*TEAM_ESSENTIALS, *SPARE_FILES, *with_own_test, *without_advice}
+
+
+def test_every_module_that_gives_such_advice_is_listed_here() -> None:
+    package = Path(gossipchat.__file__).parent
+    advisers = {
+        path.relative_to(package).as_posix()
+        for path in package.rglob("*.py")
+        if any(map(ADVICE.search, messages_in(path)))
+    }
+
+    assert advisers == set(ADVISERS)
 
 
 # --- A team's device ------------------------------------------------------------------
@@ -243,6 +302,28 @@ def test_computer_that_was_started_as_a_server_can_join_after_deleting_its_optio
     join_again(cara, owner)
 
 
+def test_removed_server_that_never_joined_is_added_after_deleting_its_directory(
+    lab: Lab,
+) -> None:
+    team = TeamBuilder.of("olga")
+    team.add_server("hub")
+    team.remove("hub")
+    team.install("hub", lab.home / "hub")
+    shutil.rmtree(lab.home / "hub" / "team")
+    (owner,) = lab.start_team(team, "olga")
+    owner.say(SECRET)
+    server = start_server(lab, "hub")
+    advice = paste_server_code(owner, server.code()).last_line
+    assert "delete its data directory if it never joined" in advice
+
+    server.destroy()
+
+    server.start()
+    add_server(owner, server)
+    lab.wait_for(lambda: server.entries() == owner.entries())
+    assert server.request("info")["serf"]["encrypted"]
+
+
 # --- A member with a shared key -------------------------------------------------------
 
 
@@ -352,6 +433,49 @@ def test_member_repairs_its_database_after_a_backup_has_found_it_corrupt(
     assert "data_damaged" not in anna.warning_codes()
     os.unlink(old_file)
     assert_protected_member(anna, seed)
+
+
+@pytest.mark.parametrize("name", ["gossipchat.db", "kv.db"])
+@pytest.mark.parametrize("is_put_back", [False, True])
+def test_member_whose_database_has_vanished_works_once_it_is_back_or_after_a_restart(
+    lab: Lab, cluster: tuple[NodeProcess, NodeProcess], name: str, is_put_back: bool
+) -> None:
+    seed, anna = cluster
+    write = ("kv", "put", "flag", "on") if name == "kv.db" else ("say", "lobby", "hi")
+    anna.restart()
+    assert anna.run_in_process(*write).returncode == 0
+    move_aside(anna.data_dir / name)
+    advice = anna.run_in_process(*write).last_line
+    assert "put the file back, or restart the node" in advice
+
+    if is_put_back:
+        os.rename(anna.data_dir / f"{name}.aside", anna.data_dir / name)
+    else:
+        anna.stop()
+        anna.restart()
+
+    lab.wait_for(lambda: anna.run_in_process(*write).returncode == 0)
+    assert_protected_member(anna, seed)
+    assert ("data_damaged" in anna.warning_codes()) != is_put_back
+
+
+def test_member_with_an_older_format_starts_again_in_another_directory(
+    lab: Lab, cluster: tuple[NodeProcess, NodeProcess]
+) -> None:
+    seed, anna = cluster
+    with closing(sqlite3.connect(anna.data_dir / "gossipchat.db")) as database:
+        database.execute("PRAGMA user_version = 1")
+    assert "start again in another data directory" in startup_error(anna)
+
+    anna.data_dir = lab.home / "another"
+    anna.restart()
+    pattern = r"copy keyring.json from a member to (\S+), then restart"
+    lab.wait_for(lambda: re.search(pattern, anna.output()))
+    assert anna.texts() == []
+    shutil.copy(seed.data_dir / "keyring.json", find(pattern, anna.output()))
+    assert anna.stop() == 0
+
+    assert_starts_as_protected_member(anna, seed)
 
 
 def test_backup_is_restored_after_the_directory_is_moved_aside(
