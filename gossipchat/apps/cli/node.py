@@ -38,12 +38,10 @@ def authority_awaiting_consent(args: Sequence[str]) -> str | None:
 
 def options_for_restart(args: Sequence[str]) -> tuple[str, ...]:
     """Validate options as ``run_node`` does, and make their paths absolute."""
-    from gossipchat.member.protection import require_protection
+    from gossipchat.tap import require_keys
 
     settings = _parse_options(args).subOptions.settings
-    # A service manager would hide these errors in its log.
-    require_protection(settings)
-    settings.require_key()
+    require_keys(settings)
     return tuple(settings.command_line)
 
 
