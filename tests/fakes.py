@@ -190,10 +190,13 @@ class FakeMember(InlineMember):
         return succeed(self.by_name[self.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
-        """Report live members as having acked, and suspect members as unresponsive."""
+        """Report suspect and indirect members as unresponsive, and others as acked."""
+        indirect = tuple(each.name for each in self.members() if each.is_indirect)
+        alive = self._names_with(Status.ALIVE)
         result = Reachability(
-            acked=self._names_with(Status.ALIVE),
-            unresponsive=self._names_with(Status.SUSPECT),
+            acked=tuple(name for name in alive if name not in indirect),
+            unresponsive=self._names_with(Status.SUSPECT) + indirect,
+            indirect=indirect,
         )
         return succeed(result)
 

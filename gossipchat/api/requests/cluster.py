@@ -200,6 +200,8 @@ class ReachabilityInfo(Result, frozen=True, kw_only=True):
 
     acked: Stable[tuple[str, ...]]
     unresponsive: Stable[tuple[str, ...]]
+    indirect: tuple[str, ...] = ()
+    """Those of the unresponsive members that the node reaches through others."""
 
 
 class RoundTripTime(Result, frozen=True, kw_only=True):

@@ -9,6 +9,8 @@ To reach a member, a node tries these *hops* in order:
 3. **A relay**, if both are behind NAT. We dial the relay, and the datagram asks the
    member to do the same. The relay forwards messages between the two connections.
 
+Across a partial partition, the member's helper is the relay, and is tried first.
+
 Each connection is paced separately (see ``transfer_window``), so a relay protects its
 own uplink whatever its clients do.
 """
@@ -346,7 +348,8 @@ class TransferChannels:
         hops = [peer] if members.address_of(peer, now) is not None else []
         if members.is_relayed:
             return hops + members.relays_to(peer)
-        return [*hops, members.local]
+        # Here a relay is the helper of a detour, so the other hops would time out.
+        return [*members.relays_to(peer), *hops, members.local]
 
     def _try_hop(self, peer: AuthorKey, now: float) -> None:
         search = self._searches[peer]

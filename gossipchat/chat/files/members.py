@@ -47,7 +47,7 @@ class MemberView(Protocol):
         """Return the address at which this node can dial a member, if there is one."""
 
     def relays_to(self, key: AuthorKey) -> list[AuthorKey]:
-        """Return the relays of a member and of this node, if both are behind NAT."""
+        """Return the members that can forward transfers if there is no direct path."""
 
 
 def is_uploaded_here(members: MemberView, file: FileRef) -> bool:

@@ -7,7 +7,7 @@ outputs. Types that are shared with replication and chat are in
 """
 
 from collections.abc import Hashable, Mapping
-from enum import Enum
+from enum import Enum, auto
 
 from msgspec import Struct, field
 
@@ -78,11 +78,20 @@ class MembershipFrameReceived(Struct, frozen=True):
     frame: MembershipFrame
 
 
+class Detour(Struct, frozen=True, kw_only=True):
+    """The two members from which a forwarded packet came."""
+
+    origin: AuthorKey
+    helper: AuthorKey
+
+
 class PacketReceived(Struct, frozen=True):
     """A UDP packet was received and decoded. A compound packet has several messages."""
 
     source: Address
     messages: tuple[Message, ...]
+    detour: Detour | None = None
+    """The packet's path, if a helper forwarded it."""
 
 
 class StreamReceived(Struct, frozen=True):
@@ -302,6 +311,17 @@ SerfRequest = ClientRequest | LocalQueryResponse | KeyTaskDone
 # --- Effects --------------------------------------------------------------------------
 
 
+class Path(Enum):
+    """The paths that a packet may take to a member that is behind a detour."""
+
+    ANY = auto()
+    """One copy is sent directly, and one through the member's helper."""
+    DIRECT = auto()
+    """The packet tests the direct path, or is part of an indirect ping."""
+    DETOUR = auto()
+    """The packet acks a ping that a helper forwarded, and must not pass for direct."""
+
+
 class SendPacket(Struct, frozen=True):
     """Send one or more messages as a single UDP packet."""
 
@@ -311,6 +331,9 @@ class SendPacket(Struct, frozen=True):
     together with the label and the encryption overhead."""
     crc: bool = False
     """Whether to prepend a checksum."""
+    path: Path = Path.ANY
+    helper: AuthorKey | None = None
+    """A helper to try if none is known for the recipient."""
 
 
 class OpenStream(Struct, frozen=True):
@@ -444,14 +467,16 @@ class KeysResult(Struct, frozen=True):
     answered: Stable[int]
     """The number of members that responded."""
     problems: Stable[dict[NodeName, str]]
-    """Errors and warnings, by member. Members that did not respond are not included."""
+    """Errors and warnings, by member, including the members that did not respond."""
 
 
 class Reachability(Struct, frozen=True):
-    """The members that acknowledged a test query, and the live members that did not."""
+    """The members that acknowledged a test query directly, and those that did not."""
 
     acked: Stable[tuple[NodeName, ...]]
     unresponsive: Stable[tuple[NodeName, ...]]
+    indirect: tuple[NodeName, ...] = ()
+    """Those of the unresponsive members that this node reaches through others."""
 
 
 # --- Changes to the member list, reported together in MembersChanged ------------------

@@ -64,6 +64,14 @@ class ListedMember(Protocol):
     def has_log(self) -> bool:
         """Whether the member stores logs, as far as its tags tell."""
 
+    @property
+    def helper(self) -> "ListedMember | None":
+        """The member through which this one is reached, if its direct path fails."""
+
+    @property
+    def is_indirect(self) -> bool:
+        """Whether a path check has confirmed that the direct path fails."""
+
 
 Listed = TypeVar("Listed", bound=ListedMember)
 
@@ -124,6 +132,7 @@ class MemberList:
     Attributes:
         local: This node's own record.
         agents: The Serf agents that are alive or suspect.
+        detoured: The members that have a helper.
     """
 
     def __init__(
@@ -134,9 +143,11 @@ class MemberList:
         by_key: Mapping[AuthorKey, Sequence[ListedMember]],
         by_address: Mapping[Address, Sequence[ListedMember]],
         agents: Collection[ListedMember],
+        detoured: Collection[ListedMember],
     ) -> None:
         self.local = local
         self.agents = agents
+        self.detoured = detoured
         self._by_name = by_name
         self._by_key = by_key
         self._by_address = by_address

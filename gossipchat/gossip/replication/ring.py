@@ -65,6 +65,12 @@ class Ring:
         candidates = list(filter(where, self))
         return rng.choice(candidates) if candidates else None
 
+    def successors(self) -> Iterator[AuthorKey]:
+        """Iterate over the members, starting with the next larger key than ours."""
+        first = bisect_right(self._sorted, self._local_key)
+        # Starting from a negative index wraps around the end of the ring.
+        return (self._sorted[index] for index in range(first - len(self), first))
+
     @property
     def is_full_mesh(self) -> bool:
         """Whether the group is so small that every member links to every other."""
@@ -79,9 +85,3 @@ class Ring:
     def rank(self) -> int:
         """The number of members whose keys are smaller than this node's."""
         return bisect_left(self._sorted, self._local_key)
-
-    @property
-    def successor(self) -> AuthorKey:
-        """The member with the next larger key, wrapping around. There must be one."""
-        index = bisect_right(self._sorted, self._local_key)
-        return self._sorted[index % len(self._sorted)]

@@ -154,6 +154,16 @@ class RouteDirectory:
         member = self._member_at(address)
         return member.key if member else None
 
+    def helper_of(self, key: AuthorKey) -> AuthorKey | None:
+        """Return the live gossipchat node through which a member's detour leads."""
+        member = self._by_key.get(key)
+        helper = member.record.helper if member else None
+        return helper.key if helper is not None and helper.is_live else None
+
+    def has_indirect_member(self) -> bool:
+        """Return whether the direct path to any member is known to be cut."""
+        return any(member.is_indirect for member in self._members.detoured)
+
     def is_serf_agent(self, address: Address) -> bool:
         """Return whether an address belongs to a member without an identity key."""
         member = self._member_at(address)

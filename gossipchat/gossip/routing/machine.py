@@ -219,7 +219,10 @@ class Routing:
             case DatagramMessage(sender, message) if isinstance(
                 message, frames.HopMessage
             ):
-                return self._handle_hop_message(sender, message, now, by_link=False)
+                is_verified = self._is_from_members_host(event)
+                return self._handle_hop_message(
+                    sender, message, now, is_verified=is_verified
+                )
             case SendIndirectly() if not self.is_quiet:
                 return paths.send_indirectly(self.state, event, now)
             case shared.TimerFired(RoutingTimer(function, args)):
@@ -256,7 +259,7 @@ class Routing:
         # relayed member before it has reported that member to routing.
         if state.members.is_serf_agent(packet.to):
             return serf.filter_packet(packet)
-        return [packet]
+        return paths.send_with_detour(state, packet, now)
 
     def _open_stream(self, request: membership.OpenStream, now: float) -> list[Effect]:
         state = self.state
@@ -387,15 +390,28 @@ class Routing:
                 return identities.handle_query(self.state, peer, frame)
             case frames.StartPushPull():
                 return streams.handle_start_push_pull(self.state, peer, now)
-        return self._handle_hop_message(peer, frame, now, by_link=True)
+        return self._handle_hop_message(peer, frame, now, is_verified=True)
+
+    def _is_from_members_host(self, message: DatagramMessage) -> bool:
+        member = self.state.members.get(message.sender)
+        if member is None or message.source is None:
+            return False
+        return member.address.host == message.source.host
 
     def _handle_hop_message(
-        self, hop: AuthorKey, message: frames.HopMessage, now: float, *, by_link: bool
+        self,
+        hop: AuthorKey,
+        message: frames.HopMessage,
+        now: float,
+        *,
+        is_verified: bool,
     ) -> list[Effect]:
         state = self.state
         match message:
             case frames.Routed():
-                return paths.handle_routed(state, hop, message, now, by_link=by_link)
+                return paths.handle_routed(
+                    state, hop, message, now, is_verified=is_verified
+                )
             case frames.LinkQuery():
                 return streams.handle_link_query(state, hop, message, now)
             case frames.LinkReport():

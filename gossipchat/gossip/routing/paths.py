@@ -1,11 +1,14 @@
 """
-Carry packets to and from relayed members, and forward them as a relay.
+Carry packets to and from members that have no direct path, and forward them for others.
 
 A packet for a relayed member, or from one, is wrapped in a ``Routed`` frame and sent
 along two paths at once: directly if possible, and through the member's relays. The
 receiver drops the second copy. Membership sends only a few packets per second, so this
 is cheap, and it means that nothing has to be detected when a relay crashes, stalls or
 silently discards packets. The other copy is already on its way.
+
+A packet for a member behind a detour travels in the same way: directly, and through the
+helper that membership remembers (see ``membership.core.detours``).
 
 Each hop uses a link if there is one. Otherwise two reachable members use UDP, so that a
 large cluster does not need a link from every member to every relay.
@@ -17,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey, relayed_address
 from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import PacketReceived, SendPacket
+from gossipchat.gossip.membership.events import Detour, PacketReceived, Path, SendPacket
 from gossipchat.gossip.routing.directory import (
     RELAY_COUNT,
     UNKNOWN_SITE,
@@ -92,6 +95,24 @@ def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Eff
     return effects or [Count("routing.no_route")]
 
 
+def send_with_detour(
+    state: RoutingState, packet: SendPacket, now: float
+) -> list[Effect]:
+    """Send a packet over UDP, and through its recipient's helper if there is one."""
+    target = None if packet.path is Path.DIRECT else state.members.key_at(packet.to)
+    if target is None:
+        return [packet]
+    helper = state.members.helper_of(target) or packet.helper
+    if helper is None or helper == target:
+        return [packet]
+    effects: list[Effect] = [] if packet.path is Path.DETOUR else [packet]
+    for parts in split_into_packets(packet.parts):
+        effects += send_to_hop(
+            state, helper, _wrap(state, target, packet.to, parts), now
+        )
+    return [*effects, Count("routing.detoured")]
+
+
 def send_indirectly(
     state: RoutingState, send: SendIndirectly, now: float
 ) -> list[Effect]:
@@ -107,8 +128,7 @@ def send_indirectly(
     routed = _wrap(state, target.key, target.address, (memberlist.encode(message),))
     effects = _send_over_link(state, target.key, routed, now)
     hops = _hops_for_attempt(state, target.key, send.attempt)
-    if target.key in state.last_hops:
-        hops.append(state.last_hops[target.key])
+    hops += _hops_that_worked(state, target.key)
     for hop in dict.fromkeys(hops):
         effects += send_to_hop(state, hop, routed, now)
     return effects
@@ -166,10 +186,8 @@ def choose_hops(state: RoutingState, target: AuthorKey, now: float) -> list[Auth
 
     # The member may have changed its relays since we last heard about its tag. Any peer
     # can pose as the last hop, so that is an extra path and never replaces a relay.
-    last_hop = state.last_hops.get(target)
-    if last_hop is None:
-        return hops
-    return _usable_hops(state, [*hops, last_hop], target, now)
+    extra = _hops_that_worked(state, target)
+    return _usable_hops(state, [*hops, *extra], target, now) if extra else hops
 
 
 def send_to_hop(
@@ -217,6 +235,15 @@ def _wrap(
         parts=parts,
         address_hash=address_hash(to),
     )
+
+
+def _hops_that_worked(state: RoutingState, target: AuthorKey) -> list[AuthorKey]:
+    """Return the relay and the helper that last joined this node to a member."""
+    member = state.members.get(target)
+    is_relayed = state.uses_relays or member is None or member.uses_relays
+    relay = state.last_hops.get(target) if is_relayed else None
+    hops = (relay, state.members.helper_of(target))
+    return [hop for hop in hops if hop is not None]
 
 
 def _hops_for_attempt(
@@ -313,7 +340,12 @@ def _datagram(state: RoutingState, to: Address, message: HopMessage) -> SendPack
 
 
 def handle_routed(
-    state: RoutingState, hop: AuthorKey, routed: Routed, now: float, *, by_link: bool
+    state: RoutingState,
+    hop: AuthorKey,
+    routed: Routed,
+    now: float,
+    *,
+    is_verified: bool,
 ) -> list[Effect]:
     """
     Deliver a routed packet that is for this node, or forward one that is not.
@@ -323,13 +355,13 @@ def handle_routed(
         hop: The peer that sent the packet to this node.
         routed: The packet.
         now: The current time in seconds.
-        by_link: Whether the packet came over a link, which authenticates ``hop``.
+        is_verified: Whether the packet came over a link to ``hop``, or from its host.
     """
     if state.devices is not None and routed.origin not in state.devices:
         # The relay may not have heard of the origin's removal yet.
         return [Count("dropped.not_on_roster")]
     if routed.target != state.key:
-        return _forward(state, hop, routed, now, by_link=by_link)
+        return _forward(state, hop, routed, now, is_verified=is_verified)
     is_for_old_address = routed.address_hash != address_hash(state.address)
     if is_for_old_address and not is_delivery_check(routed):
         # This node no longer uses the address. Other members accept a move only after
@@ -343,8 +375,6 @@ def handle_routed(
         return []
     state.seen.put(identity, None)
 
-    if hop != routed.origin:
-        state.last_hops.put(routed.origin, hop)
     origin = state.members.get(routed.origin)
     # Two members that have UDP never use a relay. Do not attribute such a packet to the
     # origin's real address, or a relay could pose as that member.
@@ -352,11 +382,22 @@ def handle_routed(
     source = (
         origin.address if origin and is_credible else relayed_address(routed.origin)
     )
-    return _deliver(state, routed, source)
+    detour = None
+    if hop != routed.origin:
+        # Any origin may have begun to use relays since we last heard of it.
+        state.last_hops.put(routed.origin, hop)
+        if not is_credible:
+            detour = Detour(origin=routed.origin, helper=hop)
+    return _deliver(state, routed, source, detour)
 
 
 def _forward(
-    state: RoutingState, hop: AuthorKey, routed: Routed, now: float, *, by_link: bool
+    state: RoutingState,
+    hop: AuthorKey,
+    routed: Routed,
+    now: float,
+    *,
+    is_verified: bool,
 ) -> list[Effect]:
     # Only the origin itself can ask for forwarding. A peer therefore cannot pose as
     # another member, and no packet is forwarded twice.
@@ -365,12 +406,12 @@ def _forward(
     target = state.members.get(routed.target)
     if target is None or (state.is_relayed and not is_delivery_check(routed)):
         return [Count("dropped.routed_unknown_target")]
-    # The sender of a datagram is not authenticated, so it must not be able to make
-    # this node send datagrams of its choice elsewhere. Like an indirect ping, a check
-    # of delivery goes to one member and needs no link.
+    # Anyone can put a member's key in a datagram, and must not be able to make this
+    # node send datagrams of their choice elsewhere. Like an indirect ping, a check of
+    # delivery goes to one member and needs no link.
     is_member = state.members.get(hop) is not None
     effects: list[Effect] = []
-    if by_link or (is_member and is_delivery_check(routed)):
+    if is_verified or (is_member and is_delivery_check(routed)):
         effects = send_to_hop(state, target.key, routed, now)
     elif is_member:
         effects = _send_over_link(state, target.key, routed, now)
@@ -395,7 +436,9 @@ def _only_datagram_in(routed: HopMessage) -> Datagram | None:
     return message.datagram if isinstance(message, DatagramMessage) else None
 
 
-def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effect]:
+def _deliver(
+    state: RoutingState, routed: Routed, source: Address, detour: Detour | None
+) -> list[Effect]:
     effects: list[Effect] = []
     messages: list[Message] = []
     for part in routed.parts:
@@ -411,7 +454,8 @@ def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effec
         if isinstance(message, Ping | IndirectPing) and message.source is not None:
             _remember_reply_address(state, message.source, routed.origin)
 
-    return [*effects, PassUp(PacketReceived(source=source, messages=tuple(messages)))]
+    packet = PacketReceived(source=source, messages=tuple(messages), detour=detour)
+    return [*effects, PassUp(packet)]
 
 
 def _is_hop_message(message: Message) -> bool:

@@ -76,20 +76,25 @@ class TransferRoutes:
         """
         Return the relays that could carry a file between this node and a member.
 
-        The result is empty unless neither of the two can accept connections. A relay
-        without chat carries no files.
+        The result is empty unless neither of the two can accept connections, or the
+        member is behind a detour. A relay without chat carries no files.
         """
         state = self._state
         member = state.members.get(key)
         if member is None or not self.is_member(key):
             return []
-        if not state.is_relayed or not member.address.is_relayed:
-            return []
-        named = state.members.relays_in(member.route)
-        ours = (state.members.get(relay) for relay in state.relays)
+        keys = []
+        if state.is_relayed and member.address.is_relayed:
+            keys += [relay.key for relay in state.members.relays_in(member.route)]
+            keys += state.relays
+        # A relay speaks for the member, and any member can pose as a helper. It cannot
+        # make a direct path fail its check.
+        helper = state.members.helper_of(key)
+        if helper is not None and state.members.has_indirect_member():
+            keys.append(helper)
         usable = (
             relay.key
-            for relay in (*named, *ours)
+            for relay in map(state.members.get, keys)
             if relay is not None
             and relay.can_relay
             and relay.has_log

@@ -185,7 +185,11 @@ def test_tag_changes_are_visible_to_an_agent_and_reset_on_restart(lab: Lab) -> N
 def test_reachability_and_rtt_work_from_nodes_and_agents(mixed: MixedCluster) -> None:
     """Network coordinates are learned from probes, so RTT estimates take a moment."""
     lab, agent, anna, ben = mixed
-    all_reachable = {"acked": ["anna", "ben", "serf"], "unresponsive": []}
+    all_reachable = {
+        "acked": ["anna", "ben", "serf"],
+        "unresponsive": [],
+        "indirect": [],
+    }
     lab.wait_for(
         lambda: anna.run_in_process("reachability", "--json").rows == [all_reachable]
     )

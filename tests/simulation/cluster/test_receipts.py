@@ -183,7 +183,7 @@ def test_search_for_copies_reaches_a_member_across_a_cut_link() -> None:
 def test_flush_across_a_cut_link_does_not_wait_for_the_next_search() -> None:
     cluster = restart_author_across_a_cut_link()
     author = cluster.nodes["author"]
-    cluster.run(1.5 * COPY_QUERY_INTERVAL)
+    cluster.run(0.5 * COPY_QUERY_INTERVAL)
     assert not has_copies(author)
 
     author.handle(AskForReceipts())

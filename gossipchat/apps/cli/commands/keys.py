@@ -115,8 +115,12 @@ def keys(session: NodeSession, operation: str, key: str | None) -> None:
         print(INSTALL_WARNING, file=sys.stderr)
     if operation != "list":
         _warn_about_dead_members(session)
-    failures = _describe_failures(result)
-    if failures and operation != "list":
+    failures = [
+        f"{escape_invisible(name)}: {error}" for name, error in result.errors.items()
+    ]
+    if failures and operation == "list":
+        print_note(f"the list may be incomplete: {'; '.join(failures)}")
+    elif failures:
         raise RefusedError(
             f"`keys {operation}` failed on some members: {'; '.join(failures)};"
             " check `gossipchat keys list` and try again"
@@ -150,13 +154,3 @@ def _warn_about_dead_members(session: NodeSession) -> None:
             " lacks the new key will need a copy of the keyring once the old key is"
             " removed",
         )
-
-
-def _describe_failures(result: schema.KeysInfo) -> list[str]:
-    failures = [
-        f"{escape_invisible(name)}: {error}" for name, error in result.errors.items()
-    ]
-    missing_count = result.members - result.responded
-    if missing_count > 0:
-        failures.append(f"{missing_count} of {result.members} did not respond")
-    return failures

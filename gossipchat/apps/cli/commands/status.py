@@ -20,6 +20,7 @@ from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import INSTALLATION_CHANGED
 from gossipchat.base.wording import list_names
 from gossipchat.client.formatting import (
+    INDIRECT_LABEL,
     escape_controls,
     format_health_problems,
     format_info,
@@ -216,21 +217,22 @@ def monitor(session: NodeSession, level: str) -> None:
 @pass_session
 def reachability(session: NodeSession) -> None:
     """
-    Test whether every live member responds.
+    Test whether every live member responds directly.
 
     The exit status is 1 if any of them does not, which usually means that UDP is
-    blocked in one direction.
+    blocked in one direction. A member that responds only via others still works.
     """
     result = session.client.request(schema.ReachabilityRequest())
     acked = [escape_invisible(name) for name in result.acked]
-    unresponsive = [escape_invisible(name) for name in result.unresponsive]
     lines = [f"{name} responded" for name in acked]
-    lines += [f"{name} did not respond" for name in unresponsive]
+    for name in result.unresponsive:
+        reason = f" directly, only {INDIRECT_LABEL}" if name in result.indirect else ""
+        lines.append(f"{escape_invisible(name)} did not respond{reason}")
     session.print_result(result, "\n".join(lines))
-    if unresponsive:
+    if unresponsive := result.unresponsive:
         total = len(acked) + len(unresponsive)
         raise RefusedError(
-            f"{len(unresponsive)} of {total} live members did not respond:"
+            f"{len(unresponsive)} of {total} live members did not respond directly:"
             f" {list_names(result.unresponsive)}; check that UDP is allowed in both"
             " directions"
         )

@@ -198,16 +198,19 @@ def _is_credible(state: MembershipState, member: MemberRecord, rtt: float) -> bo
 
 
 def _record(state: MembershipState, member: MemberRecord, rtt: float) -> list[Effect]:
+    capped = min(rtt, MAX_ACK_TIMEOUT)
+    member.path_rtts = (*member.path_rtts, capped)[-SAMPLE_COUNT:]
+    if member.helper is not None:
+        # The timeouts must allow for a detour, but it is not the member's distance.
+        return []
     member.rtt = rtt
     state.members.on_revised(member.name)
-    rtt = min(rtt, MAX_ACK_TIMEOUT)
-    member.path_rtts = (*member.path_rtts, rtt)[-SAMPLE_COUNT:]
     # A relayed member's round trip says nothing about the other members.
     if not member.address.is_relayed:
-        state.probing.recent_rtts.put(member.name, rtt)
+        state.probing.recent_rtts.put(member.name, capped)
     if member.key is None:
         return []
-    return [RoundTrip(peer=member.key, seconds=rtt)]
+    return [RoundTrip(peer=member.key, seconds=capped)]
 
 
 def _start_measurement(

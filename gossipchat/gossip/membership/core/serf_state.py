@@ -270,8 +270,8 @@ class SerfLayer:
         )
         """Incoming queries that a local handler may still answer, with their
         deadlines."""
-        self.responses = BoundedDict[QueryId, bytes](MAX_INCOMING_QUERIES)
-        """The payloads of this node's recent responses."""
+        self.replies = BoundedDict[QueryId, tuple[bytes, ...]](MAX_INCOMING_QUERIES)
+        """This node's encoded ack and response to each recent query."""
         self.running: dict[QueryId, RunningQuery] = {}
         self.key_tasks: dict[object, Query] = {}
         """Key queries that are waiting for the driver to finish a ``KeyTask``."""

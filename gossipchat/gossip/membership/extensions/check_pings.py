@@ -1,9 +1,12 @@
 """Send the pings of a ``Check``, which tests one member outside the probe cycle."""
 
+from msgspec.structs import replace
+
+from gossipchat.gossip.membership.core import detours
 from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import Check, MembershipState
-from gossipchat.gossip.membership.events import Effect, OpenStream, SendPacket
-from gossipchat.gossip.membership.swim.probe import build_indirect_ping, ping_suspect
+from gossipchat.gossip.membership.events import Effect, OpenStream, Path, SendPacket
+from gossipchat.gossip.membership.swim.probe import ping_suspect
 from gossipchat.gossip.wire.memberlist import encode
 
 
@@ -24,7 +27,8 @@ def check_on_suspect(
         incarnation=suspect.incarnation,
         started_at=now,
     )
-    return suspect.packet(state.ping(suspect.name, check))
+    packet = suspect.packet(state.ping(suspect.name, check))
+    return detours.with_likely_helper(state, packet)
 
 
 def ping_directly(state: MembershipState, check: Check) -> SendPacket:
@@ -45,8 +49,11 @@ def ping_indirectly(
 ) -> list[Effect]:
     """Ask each helper to ping the target of a check and to forward its ack."""
     seq_no = state.ping(check.name, check).seq_no
-    parts = (encode(build_indirect_ping(state, check, seq_no, nack=False)),)
-    return [SendPacket(to=helper.address, parts=parts) for helper in helpers]
+    effects: list[Effect] = []
+    for helper in helpers:
+        request = detours.build_request(state, check, helper, seq_no=seq_no, nack=False)
+        effects.append(replace(helper.packet(request), path=Path.DIRECT))
+    return effects
 
 
 def current_suspect(state: MembershipState, check: Check) -> MemberRecord | None:

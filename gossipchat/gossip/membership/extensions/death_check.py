@@ -192,6 +192,9 @@ def _is_reliable(
         return False
     if state.healing.progress.is_under_way(now):
         return False
+    # The accuser may not have found the detour that this node knows.
+    if suspect.helper is not None or state.probing.is_partly_cut_off:
+        return False
     # During a partition, a verdict waits for the limit on frames, and gets stale.
     is_small = len(state.members) <= MAX_SIZE_TO_CHECK_EVERY_VERDICT
     can_check = is_small and state.pace.wait(DEATH_CHECKS, now) == 0

@@ -12,7 +12,7 @@ suspect is dead (see ``_verifies_death``), and then runs a ``death_check``.
 
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count, WantLink
-from gossipchat.gossip.membership.core import round_trips
+from gossipchat.gossip.membership.core import detours, round_trips
 from gossipchat.gossip.membership.core.members import MemberRecord, ring_position
 from gossipchat.gossip.membership.core.state import (
     DETECTION_PERIOD,
@@ -276,14 +276,7 @@ def _attempt(
         timeout = max(MIN_TCP_TIMEOUT, remaining - TIMER_TOLERANCE)
         effects.append(ping_over_tcp(state, check, timeout))
     if check.pings >= 2 and (check.pings <= MIN_ATTEMPTS or not is_group):
-        helpers = state.members.choose_alive(
-            HELPERS_PER_ATTEMPT,
-            lambda member: (
-                member.name not in check.helpers and check.is_known_to(member)
-            ),
-        )
-        check.helpers.update(helper.name for helper in helpers)
-        effects += ping_indirectly(state, check, helpers)
+        effects += _ask_helpers(state, check)
     if check.pings == MIN_ATTEMPTS + 1 and state.local.name not in check.accusers:
         # Enough pings have failed for this node to confirm the suspicion.
         check.accusers[state.local.name] = None
@@ -292,6 +285,20 @@ def _attempt(
     if state.local.name in check.accusers:
         effects += _ping_other_members(state, check, suspect)
     return effects
+
+
+def _ask_helpers(state: MembershipState, check: Verification) -> list[Effect]:
+    """Ask members to ping the suspect that have not been asked yet."""
+    helpers = detours.choose_helpers(
+        state,
+        check,
+        HELPERS_PER_ATTEMPT,
+        lambda member: member.name not in check.helpers,
+        # The verdict may follow this attempt.
+        is_thorough=check.pings == MIN_ATTEMPTS,
+    )
+    check.helpers.update(helper.name for helper in helpers)
+    return ping_indirectly(state, check, helpers)
 
 
 def _ping_other_members(

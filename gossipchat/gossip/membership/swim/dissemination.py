@@ -13,7 +13,13 @@ Between gossipchat nodes, most claims travel over the links instead.
 from gossipchat.base.types import Address
 from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.events import Effect, GossipSent, SendPacket, Spread
+from gossipchat.gossip.membership.events import (
+    Effect,
+    GossipSent,
+    Path,
+    SendPacket,
+    Spread,
+)
 from gossipchat.gossip.wire.memberlist import (
     Ack,
     IndirectPing,
@@ -24,10 +30,13 @@ from gossipchat.gossip.wire.memberlist import (
 
 
 def with_gossip(
-    state: MembershipState, to: Address, message: Ping | IndirectPing | Ack | Nack
+    state: MembershipState,
+    to: Address,
+    message: Ping | IndirectPing | Ack | Nack,
+    path: Path = Path.ANY,
 ) -> SendPacket:
     """Build a packet for a message, and piggyback queued broadcasts on it."""
-    return SendPacket(to=to, parts=state.broadcasts.fill(encode(message)))
+    return SendPacket(to=to, parts=state.broadcasts.fill(encode(message)), path=path)
 
 
 def without_spreading(effects: list[Effect]) -> list[Effect]:
@@ -78,5 +87,11 @@ def _choose_recipients(state: MembershipState, count: int) -> list[MemberRecord]
 
     memberlist includes recently dead members, so that they can refute. Their addresses
     may have been reused, however, and ``heal`` finds those members by name instead.
+
+    Gossip takes only the few detours that are being checked. Otherwise one helper would
+    forward half of all the gossip in a cluster of any size.
     """
-    return state.members.choose_live(count)
+    checks = state.probing.path_checks
+    return state.members.choose_live(
+        count, lambda member: member.helper is None or member.name in checks
+    )

@@ -4,20 +4,29 @@ from gossipchat.base.types import Address
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.core import round_trips
 from gossipchat.gossip.membership.core.state import MembershipState, after, on_ack
-from gossipchat.gossip.membership.events import Effect, SendPacket
+from gossipchat.gossip.membership.events import Effect, PacketReceived, Path, SendPacket
 from gossipchat.gossip.membership.swim.dissemination import with_gossip
 from gossipchat.gossip.wire.memberlist import Ack, IndirectPing, Nack, Ping
 
 
 def ack_ping(
-    state: MembershipState, ping: Ping, source: Address, digest: bytes, now: float
+    state: MembershipState,
+    ping: Ping,
+    packet: PacketReceived,
+    digest: bytes,
+    now: float,
 ) -> SendPacket:
-    """Build the ack for a ping, with our coordinate, member list digest and gossip."""
+    """
+    Build the ack for a ping, with our coordinate, member list digest and gossip.
+
+    The ack returns only on the ping's own path, so it proves that both directions work.
+    """
     if ping.source_node == state.probing.predecessor:
         state.probing.predecessor_seen_at = now
         state.probing.predecessor_misses = 0
     ack = Ack(seq_no=ping.seq_no, payload=state.coordinates.payload(digest))
-    return with_gossip(state, ping.source or source, ack)
+    path = Path.DIRECT if packet.detour is None else Path.DETOUR
+    return with_gossip(state, ping.source or packet.source, ack, path)
 
 
 def relay_ping(
@@ -40,7 +49,7 @@ def relay_ping(
     ping = state.ping(request.node, on_ack(_relay_ack, reply_to, request.seq_no))
     target_address = state.local_node.with_default_port(request.target)
     return [
-        with_gossip(state, target_address, ping),
+        with_gossip(state, target_address, ping, Path.DIRECT),
         after(timeout, _finish_relay, reply_to, request, ping.seq_no),
     ]
 
@@ -48,7 +57,7 @@ def relay_ping(
 def _relay_ack(
     state: MembershipState, reply_to: Address, seq_no: int, now: float
 ) -> list[Effect]:
-    return [with_gossip(state, reply_to, Ack(seq_no=seq_no))]
+    return [with_gossip(state, reply_to, Ack(seq_no=seq_no), Path.DIRECT)]
 
 
 def _finish_relay(
@@ -62,5 +71,5 @@ def _finish_relay(
     state.probing.relays -= 1
     is_unanswered = state.pending_pings.pop(our_seq_no, None) is not None
     if is_unanswered and request.nack:
-        return [with_gossip(state, reply_to, Nack(seq_no=request.seq_no))]
+        return [with_gossip(state, reply_to, Nack(seq_no=request.seq_no), Path.DIRECT)]
     return []

@@ -126,9 +126,23 @@ async def test_reachability_command_fails_if_a_member_does_not_respond(
 
     command = await run_on(served, "reachability", "--json")
 
-    assert command.rows == [{"acked": ["alice"], "unresponsive": ["bob"]}]
+    assert command.rows == [
+        {"acked": ["alice"], "unresponsive": ["bob"], "indirect": []}
+    ]
     assert command.status == 1
-    assert "1 of 2 live members did not respond: bob" in command.error_line
+    assert "1 of 2 live members did not respond directly: bob" in command.error_line
+
+
+async def test_reachability_command_says_who_responds_only_via_others(
+    served: ServedNode,
+) -> None:
+    bob = FakeNode.make_member("bob", Status.ALIVE)
+    served.node.update_member(replace(bob, is_indirect=True))
+
+    command = await run_on(served, "reachability")
+
+    assert command.lines[-1] == "bob did not respond directly, only via others"
+    assert command.status == 1
 
 
 @pytest.mark.parametrize(

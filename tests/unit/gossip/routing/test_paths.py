@@ -323,7 +323,7 @@ def test_relay_forwards_only_first_hop_packets_addressed_to_a_member(
     ("sender", "target", "expected"),
     [("r1", "bob", ["bob"]), ("r1", "r2", []), ("stranger", "bob", [])],
 )
-def test_datagram_is_forwarded_only_from_a_member_and_only_over_a_link(
+def test_unverified_datagram_is_forwarded_only_from_a_member_and_only_over_a_link(
     sender: str, target: str, expected: list[str]
 ) -> None:
     node = relay()
@@ -331,6 +331,28 @@ def test_datagram_is_forwarded_only_from_a_member_and_only_over_a_link(
     output = node.handle(DatagramMessage(key_of(sender), routed(sender, target)))
 
     assert node.hops(output) == expected
+
+
+@pytest.mark.promise("relays")
+@pytest.mark.parametrize(
+    ("sender", "host", "is_forwarded"),
+    [
+        ("r1", R1.address.host, True),
+        ("r1", "203.0.113.99", False),
+        ("stranger", R1.address.host, False),
+    ],
+)
+def test_datagram_is_forwarded_over_udp_only_from_the_host_of_its_sender(
+    sender: str, host: str, is_forwarded: bool
+) -> None:
+    node = relay()
+    message = DatagramMessage(
+        key_of(sender), routed(sender, "r2"), source=Address(host, 4711)
+    )
+
+    output = node.handle(message)
+
+    assert node.hops(output) == ([R2.address] if is_forwarded else [])
 
 
 @pytest.mark.promise("relays")

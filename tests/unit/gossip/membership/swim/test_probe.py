@@ -1,8 +1,10 @@
 """Tests for probes, indirect pings, the ring and network warnings."""
 
 from collections.abc import Callable
+from itertools import cycle, islice
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import UDP_BLOCKED
@@ -123,7 +125,12 @@ def test_late_ack_triggers_indirect_pings_and_a_tcp_ping(
         source=b.MY_ADDRESS,
         source_node=ME,
     )
-    helpers = {address for address, message in effects.all_sent() if message == request}
+    helpers = {
+        address
+        for address, message in effects.all_sent()
+        if isinstance(message, IndirectPing)
+        and replace(message, seq_no=ping.seq_no) == request
+    }
     assert len(helpers - {target}) == config.indirect_checks
     (tcp_ping,) = effects.of(OpenStream)
     assert tcp_ping.to == target
@@ -165,9 +172,9 @@ def test_each_missing_nack_worsens_the_local_health_score(
     helpers: int, nacks: int, expected_score: int
 ) -> None:
     node, ping = start_probing(BOB, *b.numbered_names(helpers))
-    node.advance(0.6)
+    requests = node.advance(0.6).sent(IndirectPing)
 
-    node.receive(*[Nack(ping.seq_no)] * nacks)
+    node.receive(*(Nack(each.seq_no) for each in islice(cycle(requests), nacks)))
 
     assert node.status_after(0.45, ping.node) is Status.SUSPECT
     assert node.membership.state.health_score == expected_score
