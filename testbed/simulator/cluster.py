@@ -467,6 +467,13 @@ class SimulatedCluster:
         self.record_action("partition_one_way", source, target)
         self.network.partition_one_way(source, target)
 
+    def block(self, routes: Sequence[tuple[str, str]]) -> None:
+        """Silently drop all traffic on some routes, such as those of ``shapes``."""
+        self.record_action(
+            "block", *(f"{source}>{target}" for source, target in routes)
+        )
+        self.network.block(routes)
+
     def drop_inbound(self, name: str) -> None:
         """Silently drop all traffic to a node, which can still send."""
         self.record_action("drop_inbound", name)

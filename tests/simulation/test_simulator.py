@@ -173,4 +173,4 @@ def test_chaos_script_stops_its_workers_and_prints_a_summary_on_sigterm() -> Non
         # The workers share the pipe, so this returns only when they have exited too.
         summary, _ = process.communicate(timeout=60)
 
-    assert "of 1500000 scenarios" in summary
+    assert "of 1800000 scenarios" in summary

@@ -17,6 +17,11 @@ from testbed.simulator.delivery_scenarios import (
 )
 from testbed.simulator.file_scenarios import FileScenario
 from testbed.simulator.nat_scenarios import RELAY_SCRIPT, NatScenario
+from testbed.simulator.partial_scenarios import (
+    PartialNatScenario,
+    PartialScenario,
+    PartialTeamScenario,
+)
 from testbed.simulator.remote_team_scenarios import RemoteTeamScenario
 from testbed.simulator.scenarios import (
     PAUSE_SCRIPT,
@@ -90,6 +95,18 @@ def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> No
     ],
 )
 def test_random_blocked_links_cause_no_missing_or_false_warning(
+    create: type[FaultScenario], seed: int
+) -> None:
+    assert_no_violations(create(seed))
+
+
+@pytest.mark.full
+@pytest.mark.promise("partitions")
+@seeds(16, in_ci=2)
+@pytest.mark.parametrize(
+    "create", [PartialScenario, PartialNatScenario, PartialTeamScenario]
+)
+def test_random_partial_partitions_are_masked_by_detours(
     create: type[FaultScenario], seed: int
 ) -> None:
     assert_no_violations(create(seed))

@@ -1,0 +1,387 @@
+"""
+Test that two members with a common neighbor work as if they reached each other.
+
+``OPERATIONS`` lists everything that one member can do to another. A new kind of request
+or packet must be added to one of them, or be declared in ``WITHOUT_DETOUR``.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from random import Random
+from typing import NamedTuple, get_args
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.base.types import NodeName, room_name
+from gossipchat.chat.core.events import LocalTyping, PersonTyping, ReceiptChanged
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.gossip.effects import Notify, RequestCompleted
+from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.membership import events
+from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.routing import events as routing
+from gossipchat.gossip.routing.machine import Routing
+from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
+from gossipchat.member.peer import Effect
+from testbed.simulator.cluster import Components, SimulatedCluster, SimulatedNode
+from testbed.simulator.partial_scenarios import SEARCH_TIME, check_detours
+from testbed.simulator.shapes import SHAPES, blocked_routes, middle_of
+from tests.simulation.builders import delivered_texts, members_reported_as
+from tests.simulation.cluster.files import contents, fetches
+
+pytestmark = [pytest.mark.full, pytest.mark.promise("partitions")]
+
+KEY = b"k" * 32
+NEW_KEY = b"n" * 32
+
+
+class Cut(NamedTuple):
+    """A cluster in which ``near`` reaches ``far`` only through others."""
+
+    cluster: SimulatedCluster
+    near: SimulatedNode
+    far: SimulatedNode
+    middle: SimulatedNode
+
+    def wait_for(self, condition: Callable[[], bool], timeout: float = 10) -> None:
+        assert self.cluster.run_until(condition, timeout)
+
+    def request(self, request: events.ClientRequest) -> object:
+        """Let ``near`` make a request, and return the result."""
+        responses = self.near.responses
+        responses.clear()
+        self.near.handle(request)
+        self.wait_for(lambda: RequestCompleted in map(type, responses))
+        completed = responses[-1]
+        assert isinstance(completed, RequestCompleted)
+        return completed.result
+
+    def notified(self, node: SimulatedNode, kind: type[object]) -> list[object]:
+        notifications = self.cluster.notifications_of(kind)
+        return [event for _, name, event in notifications if name == node.name]
+
+    def detoured_packets(self) -> int:
+        nodes = self.cluster.nodes.values()
+        return sum(node.counters["routing.detoured"] for node in nodes)
+
+
+def cut(
+    shape: str, size: int, *, with_chat: bool = False, seconds: float = SEARCH_TIME
+) -> Cut:
+    cluster = SimulatedCluster(seed=0, keys=(KEY,))
+    cluster.kv_config = KvConfig()
+    names = cluster.start_converged(size, with_chat=with_chat)
+    cluster.run(5)
+    cluster.on_effect = answer_query
+    cluster.block(blocked_routes(shape, names, Random(0)))
+    cluster.run(seconds)
+    nodes = list(cluster.nodes.values())
+    return Cut(cluster, near=nodes[0], far=nodes[-1], middle=middle_of(nodes))
+
+
+def answer_query(node: SimulatedNode, effect: Effect) -> None:
+    if isinstance(effect, Notify) and isinstance(effect.event, events.QueryReceived):
+        response = events.LocalQueryResponse(effect.event.query, node.name.encode())
+        node.call_later(0.01, partial(node.handle, response))
+
+
+# --- The operations -------------------------------------------------------------------
+
+
+def stay_alive(cut: Cut) -> None:
+    cut.cluster.run(30)
+    assert not members_reported_as(cut.cluster, Status.DEAD)
+
+
+def refute_a_suspicion(cut: Cut) -> None:
+    member = cut.near.member(cut.far.name)
+    assert member is not None
+    suspicion = memberlist.Suspect(member.incarnation, member.name, by=cut.near.name)
+    cut.near.handle(events.PacketReceived(cut.middle.address, (suspicion,)))
+    assert cut.near.status_of(member.name) is Status.SUSPECT
+    cut.wait_for(lambda: cut.cluster.all_consider(Status.ALIVE, member.name))
+    assert not members_reported_as(cut.cluster, Status.DEAD)
+
+
+def query_by_name(cut: Cut) -> None:
+    for _ in range(5):
+        request = events.QueryRequest(1, "load", b"", names=(cut.far.name,))
+        assert cut.request(request) == events.QueryResult(acks=0, responses=1)
+    assert len(cut.notified(cut.far, events.QueryReceived)) == 5
+
+
+def query_everybody(cut: Cut) -> None:
+    size = len(cut.cluster.nodes)
+    for acks in (False, True):
+        result = cut.request(events.QueryRequest(1, "load", b"", acks=acks))
+        assert result == events.QueryResult(acks=size if acks else 0, responses=size)
+    assert len(cut.notified(cut.far, events.QueryReceived)) == 2
+
+
+def query_by_tag(cut: Cut) -> None:
+    cut.far.handle(events.TagsRequest(1, {"role": "db"}))
+    request = events.QueryRequest(1, "load", b"", tags=(("role", "db"),), acks=True)
+    assert cut.request(request) == events.QueryResult(acks=1, responses=1)
+
+
+def rotate_the_key(cut: Cut) -> None:
+    steps = [("install", NEW_KEY), ("use", NEW_KEY), ("remove", KEY), ("list", None)]
+    for operation, key in steps:
+        result = cut.request(events.KeysRequest(1, operation, key))
+        assert isinstance(result, events.KeysResult)
+        assert (result.answered, result.problems) == (len(cut.cluster.nodes), {})
+    assert cut.far.key_file == (NEW_KEY,)
+
+
+def check_reachability(cut: Cut) -> None:
+    """The test reports the direct paths, so here the cut must show."""
+    result = cut.request(events.ReachabilityRequest(1))
+    assert isinstance(result, events.Reachability)
+    assert cut.far.name in result.unresponsive
+    assert cut.middle.name in result.acked
+    assert result.indirect == result.unresponsive
+
+
+def send_events(cut: Cut) -> None:
+    for number in range(5):
+        cut.request(events.UserEventRequest(1, f"deploy {number}", b""))
+    cut.wait_for(lambda: len(cut.notified(cut.far, events.UserEventReceived)) == 5, 60)
+
+
+def set_a_tag(cut: Cut) -> None:
+    cut.request(events.TagsRequest(1, {"role": "db"}))
+    cut.wait_for(lambda: "role" in getattr(cut.far.member(cut.near.name), "tags", ()))
+
+
+def leave_and_return(cut: Cut) -> None:
+    cut.cluster.leave(cut.far.name)
+    cut.wait_for(lambda: cut.cluster.all_consider(Status.LEFT, cut.far.name))
+    cut.cluster.start(cut.far.name, seeds=[cut.middle.name])
+    cut.wait_for(cut.cluster.membership_converged)
+    stay_alive(cut)
+
+
+def crash(cut: Cut) -> None:
+    cut.cluster.crash(cut.far.name)
+    cut.wait_for(lambda: cut.cluster.all_consider(Status.DEAD, cut.far.name), 5)
+    assert members_reported_as(cut.cluster, Status.DEAD) == {cut.far.name}
+
+
+def vanish(cut: Cut) -> None:
+    cut.cluster.lose_power(cut.far.name)
+    cut.wait_for(lambda: cut.cluster.all_consider(Status.DEAD, cut.far.name), 6)
+    assert members_reported_as(cut.cluster, Status.DEAD) == {cut.far.name}
+
+
+def send_a_message(cut: Cut) -> None:
+    cut.cluster.say(cut.near.name, "hello")
+    cut.wait_for(lambda: delivered_texts(cut.far) == ["hello"])
+    cut.cluster.run(3)
+    change = cut.notified(cut.near, ReceiptChanged)[-1]
+    assert isinstance(change, ReceiptChanged)
+    assert set(change.receipt.have) == set(cut.cluster.nodes)
+
+
+def start_typing(cut: Cut) -> None:
+    for node in (cut.near, cut.far):
+        cut.cluster.say(node.name, "hello")
+    cut.cluster.run(5)
+    cut.near.handle(LocalTyping(cut.near.owner, PublicRoom(room_name("lobby"))))
+    cut.wait_for(lambda: bool(cut.notified(cut.far, PersonTyping)))
+
+
+def share_a_file(cut: Cut) -> None:
+    assert fetches(cut.far, cut.near.files.upload(contents()), timeout=30)
+
+
+def write_a_row(cut: Cut) -> None:
+    cut.near.store.write("key", b"value")
+    cut.wait_for(lambda: cut.far.store.values() == {"key": b"value"})
+    cut.wait_for(lambda: cut.near.store.is_flushed)
+
+
+def report_a_full_disk(cut: Cut) -> None:
+    cut.far.disk.is_full = True
+    cut.cluster.say(cut.near.name, "hello")
+    blockages = cut.near.running_peer.replication.health.blockages
+    cut.wait_for(lambda: [each.name for each in blockages()] == [cut.far.name], 120)
+
+
+OPERATIONS: dict[Callable[[Cut], None], tuple[type, ...]] = {
+    stay_alive: (memberlist.Ping, memberlist.Ack, frames.Routed),
+    refute_a_suspicion: (memberlist.Suspect, memberlist.Alive),
+    query_by_name: (events.QueryRequest, serf.Query, serf.QueryResponse),
+    query_everybody: (),
+    query_by_tag: (),
+    rotate_the_key: (events.KeysRequest, serf.KeyRequest, serf.KeyResponse),
+    check_reachability: (events.ReachabilityRequest,),
+    send_events: (events.UserEventRequest, serf.UserEventMessage),
+    set_a_tag: (events.TagsRequest,),
+    leave_and_return: (serf.LeaveIntent, serf.JoinIntent),
+    crash: (),
+    vanish: (memberlist.Dead,),
+    send_a_message: (datagrams.ReceiptDatagram, datagrams.ReceiptQueryDatagram),
+    start_typing: (datagrams.TypingDatagram,),
+    share_a_file: (datagrams.TransferCall,),
+    write_a_row: (datagrams.LatestWrite,),
+    report_a_full_disk: (datagrams.DeliveryQuestion, datagrams.DeliveryAnswer),
+}
+"""Each operation, and the kinds of request and packet that it stands for."""
+
+WITHOUT_DETOUR: dict[type, str] = {
+    memberlist.IndirectPing: "goes to a neighbor, and is how a detour is found",
+    memberlist.Nack: "comes from a neighbor",
+    memberlist.PushPull: "needs a stream, so its partner is a neighbor",
+    memberlist.Err: "answers on a stream",
+    serf.SerfState: "is part of a push/pull",
+    serf.Relay: "is a hint: a further copy of a response",
+    serf.ConflictMember: "is a vote, which counts only from the voter's own address",
+    datagrams.DialBack: "is a hint: any other link will do",
+    datagrams.ReachabilityReply: "answers on a stream",
+    frames.LinkQuery: "goes to a relay",
+    frames.LinkReport: "comes from a relay",
+    frames.UnknownFrame: "is never sent",
+}
+"""The kinds of packet on which nothing depends across a cut, and why."""
+
+
+def kinds_in(*unions: object) -> Iterator[type]:
+    envelopes = (memberlist.UserMessage, datagrams.DatagramMessage)
+    return (
+        kind for union in unions for kind in get_args(union) if kind not in envelopes
+    )
+
+
+def test_every_kind_of_request_and_packet_is_covered_or_declared() -> None:
+    covered = {kind for kinds in OPERATIONS.values() for kind in kinds}
+    existing = kinds_in(
+        events.ClientRequest, memberlist.Message, serf.SerfMessage, datagrams.Datagram
+    )
+
+    assert set(existing) == covered | WITHOUT_DETOUR.keys()
+
+
+@pytest.mark.parametrize(("shape", "size"), [("link", 4), ("bridge", 7)])
+@pytest.mark.parametrize("operation", OPERATIONS, ids=lambda each: each.__name__)
+def test_operation_works_across_a_cut(
+    operation: Callable[[Cut], None], shape: str, size: int
+) -> None:
+    operation(cut(shape, size, with_chat=True, seconds=15))
+
+
+# --- Finding, replacing and ending a detour -------------------------------------------
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_shape_is_masked_among_twenty_members(shape: str) -> None:
+    cluster = cut(shape, 20, seconds=0).cluster
+
+    assert check_detours(cluster, cluster.running_nodes) == []
+    assert not members_reported_as(cluster, Status.DEAD)
+
+
+def test_checker_notices_packets_that_take_no_detour() -> None:
+    class NeverForwards(Routing):
+        def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
+            if isinstance(event, events.SendPacket):
+                event = replace(event, path=events.Path.DIRECT)
+            return super().handle(event, now)
+
+    cluster = SimulatedCluster(seed=0, components=Components(routing=NeverForwards))
+    names = cluster.start_converged(5, with_chat=False)
+    cluster.block(blocked_routes("bridge", names, Random(0)))
+
+    violations = check_detours(cluster, cluster.running_nodes)
+
+    assert "n0 got no ack of its query from n4" in str(violations)
+
+
+@pytest.mark.parametrize("shape", ["link", "one-way", "spur"])
+def test_query_finds_a_detour_that_no_probe_has_found_yet(shape: str) -> None:
+    query_by_name(cut(shape, 25, seconds=0))
+
+
+def test_row_reaches_every_member_of_a_star_beyond_the_hubs_limit_on_links() -> None:
+    star = cut("star", 24)
+
+    star.near.store.write("key", b"value")
+
+    nodes = star.cluster.running_nodes
+    star.wait_for(lambda: all(node.store.values() for node in nodes))
+
+
+def test_second_member_in_the_middle_takes_over_from_the_first() -> None:
+    cluster, near, far, first = cut("link", 18, seconds=0)
+    names = list(cluster.nodes)
+    second = cluster.nodes["n8"]
+    cluster.partition(names[:8], names[10:])
+    cluster.partition([second.name], names[10:])
+    cluster.run(SEARCH_TIME)
+    cluster.heal()
+    cluster.partition(names[:8], names[10:])
+
+    cluster.lose_power(first.name)
+    cluster.run(5)
+
+    query_by_name(Cut(cluster, near, far, second))
+    assert check_detours(cluster, cluster.running_nodes) == []
+    assert members_reported_as(cluster, Status.DEAD) == {first.name}
+
+
+def test_loss_of_the_only_member_in_the_middle_is_an_ordinary_partition() -> None:
+    bridge = cut("bridge", 17)
+    nodes = list(bridge.cluster.nodes.values())
+    sides = (nodes[:8], nodes[9:])
+
+    def is_detected() -> bool:
+        return all(
+            node.running_peer.membership.state.members.live_count == len(side)
+            for side in sides
+            for node in side
+        )
+
+    bridge.cluster.lose_power(bridge.middle.name)
+    bridge.wait_for(is_detected, 8)
+    bridge.cluster.heal()
+    bridge.wait_for(bridge.cluster.membership_converged, 3)
+
+
+def test_detours_carry_nothing_before_a_cut_and_soon_after_its_repair() -> None:
+    bridge = cut("bridge", 32, seconds=0)
+    assert bridge.detoured_packets() == 0
+    bridge.cluster.run(SEARCH_TIME)
+
+    bridge.cluster.heal()
+    bridge.cluster.run(20)
+    sent = bridge.detoured_packets()
+    bridge.cluster.run(20)
+
+    assert bridge.detoured_packets() == sent > 0
+
+
+def test_gossipchat_node_replaces_a_serf_agent_as_the_helper() -> None:
+    cluster = SimulatedCluster(seed=0)
+    names = [f"n{number}" for number in range(7)]
+    for name in names:
+        cluster.add_node(name, name).is_serf_agent = name in names[2:6]
+        cluster.start(name, names[:1] if name != "n0" else [])
+    cluster.network.set_delay("n1", 0.005)
+    cluster.on_effect = answer_query
+    cluster.run(10)
+
+    cluster.partition(["n0"], ["n6"])
+    cluster.run(60)
+
+    nodes = cluster.nodes
+    query_by_name(Cut(cluster, nodes["n0"], nodes["n6"], nodes["n1"]))
+
+
+def test_operation_on_keys_names_a_member_that_did_not_respond() -> None:
+    link = cut("link", 4, seconds=0)
+    link.cluster.pause(link.middle.name)
+
+    result = link.request(events.KeysRequest(1, "list"))
+
+    assert isinstance(result, events.KeysResult)
+    assert result.problems == {NodeName(link.middle.name): "did not respond"}
