@@ -30,11 +30,23 @@ ip and nft, and can include Serf or kinship in the same run. The faults are:
 
 Without namespaces, the members run on loopback, where no packets can be lost.
 
+With --partial, the network is instead cut so that some members reach each other only
+through a third, in the simulator or with --real. The shapes are:
+
+    link        Two members cannot reach each other.
+    one-way     One member's packets to another are lost.
+    bridge      Two halves reach each other only through one member.
+    spur        One member reaches only one other.
+    sites       Four sites reach each other only through one member.
+    star        Every member reaches only the same one.
+    mesh        Most pairs are cut, and each member keeps different neighbors.
+
 Examples:
     bench/false_positives.py
     bench/false_positives.py --members 128 --seeds 3 --scenarios stall,loss
     bench/false_positives.py --real --members 16 --seconds 60 --with serf
     bench/false_positives.py --real --faults none --satellite all
+    bench/false_positives.py --real --members 25 --partial bridge,spur --seconds 90
 """
 
 from argparse import Namespace
@@ -51,13 +63,17 @@ from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by
 from bench.harness.sweep import sweep
 from bench.real import false_positives as real
+from bench.real import partial_partitions
+from bench.real.partial_partitions import PartialResult
 from testbed.simulator.experiments import (
     Alarms,
     measure_gray_failure,
     measure_lifeguard_intervals,
     measure_packet_loss,
+    measure_partial_partition,
     measure_pauses,
 )
+from testbed.simulator.shapes import SHAPES
 
 SCENARIO_LEVELS = {
     "stall": (1, 8, 16, 32),
@@ -96,7 +112,7 @@ class Job:
     level: int
     seed: int
     seconds: float
-    """The duration of the stall scenario."""
+    """The duration of the stall scenario or of a partial partition."""
 
     @property
     def label(self) -> str:
@@ -110,7 +126,11 @@ Results = Sequence[tuple[Job, Alarms]]
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print the tables and save the results."""
     args = _parse_args(argv)
-    if args.real:
+    if args.partial and args.real:
+        partial_partitions.run(args)
+    elif args.partial:
+        _run_partial(args)
+    elif args.real:
         real.run(args)
     else:
         _run_simulated(args)
@@ -151,6 +171,12 @@ def simulate(job: Job) -> Alarms:
             return measure_gray_failure(*cluster, deaf_seconds=job.level, duration=80.0)
         case _:
             raise ValueError(f"unknown scenario {job.scenario!r}")
+
+
+def simulate_partial(job: Job) -> PartialResult:
+    """Simulate a partial partition, whose shape is the job's scenario."""
+    times = measure_partial_partition(job.size, job.seed, job.scenario, job.seconds)
+    return PartialResult("gossipchat", job.scenario, job.size, job.seed, times)
 
 
 def format_tables(results: Results) -> str:
@@ -200,6 +226,17 @@ def _run_simulated(args: Namespace) -> None:
     print(tables, end="")
 
 
+def _run_partial(args: Namespace) -> None:
+    jobs = [
+        Job(size=args.members, scenario=shape, level=0, seed=seed, seconds=args.seconds)
+        for shape in args.partial
+        for seed in options.selected_seeds(args)
+    ]
+    results = sweep(simulate_partial, jobs, args.workers, args.dask)
+    partial_partitions.save(args, results)
+    print(partial_partitions.format_table(results, args.seconds), end="")
+
+
 def _jobs_for(scenario: str, args: Namespace) -> list[Job]:
     levels = list(SCENARIO_LEVELS[scenario])
     if scenario == "stall":
@@ -230,15 +267,21 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         "--seconds",
         type=options.number(1),
         default=49.0,
-        help="duration of each stall scenario or real fault (default: %(default)s)",
+        help="duration of each stall, cut or real fault (default: %(default)s)",
     )
     options.add_list(parser, "--scenarios", SCENARIO_LEVELS, "scenarios to simulate")
+    options.add_list(
+        parser, "--partial", SHAPES, "partial partitions to try instead", default=[]
+    )
     options.add_sweep(parser, default_seeds=2)
     options.add_name(parser)
     options.add_list(parser, "--faults", real.FAULTS, "faults for real members")
     options.add_systems(parser, allow_only=True)
     options.add_network(parser)
-    return options.parse(parser, argv)
+    args = options.parse(parser, argv)
+    if args.partial and args.real and options.selected_network(args).loopback:
+        parser.error("--partial needs network namespaces for real members")
+    return args
 
 
 if __name__ == "__main__":

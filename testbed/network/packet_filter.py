@@ -6,7 +6,8 @@ router had failed. Dropping them in the sender's namespace would make its system
 return errors. This requires ``nft`` with support for the bridge family.
 """
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from itertools import permutations
 
 from testbed.network.interfaces import ip
@@ -31,6 +32,18 @@ class PacketFilter:
             *(
                 f"ip saddr {_nft_set(source)} ip daddr {_nft_set(destination)}"
                 for source, destination in permutations(groups, 2)
+            )
+        )
+
+    def block(self, routes: Iterable[tuple[str, str]]) -> None:
+        """Drop all packets from the first IP address of each pair to the second."""
+        targets = defaultdict[str, list[str]](list)
+        for source, target in routes:
+            targets[source].append(target)
+        self._drop(
+            *(
+                f"ip saddr {source} ip daddr {_nft_set(addresses)}"
+                for source, addresses in targets.items()
             )
         )
 

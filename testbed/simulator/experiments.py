@@ -27,6 +27,7 @@ from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.host import Host, Traffic
 from testbed.simulator.network import Network, NetworkConditions
 from testbed.simulator.scheduler import Scheduler
+from testbed.simulator.shapes import blocked_routes
 
 LAB_NETWORK = NetworkConditions.uniform(latency=0.002, spread=0.001, loss=0.01)
 """The network used by most experiments: a 2 ± 1 ms one-way delay and 1% packet loss."""
@@ -466,6 +467,23 @@ def measure_gray_failure(
         each for each in harness.observations if not each.observer_faulty
     ]
     return harness.count_alarms(WARM_UP)
+
+
+def measure_partial_partition(
+    size: int, seed: int, shape: str, duration: float
+) -> list[float]:
+    """
+    Cut a cluster in one of the ``SHAPES`` for ``duration`` seconds.
+
+    Returns:
+        The seconds from the cut until each report of a death, by any member.
+    """
+    harness = Harness(seed, size, LAB_NETWORK)
+    harness.run(WARM_UP)
+    names = harness.rng.sample(harness.names, size)
+    harness.network.block(blocked_routes(shape, names, harness.rng))
+    harness.run(duration)
+    return [each.at - WARM_UP for each in harness.observations_of(Status.DEAD, WARM_UP)]
 
 
 # --- Partition recovery ---------------------------------------------------------------

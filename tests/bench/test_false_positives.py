@@ -4,10 +4,12 @@ import math
 
 import pytest
 
-from bench.false_positives import Job, format_tables, simulate
+from bench.false_positives import Job, format_tables, simulate, simulate_partial
 from bench.harness.cluster import ProcessCluster, StatusChange
 from bench.harness.systems import GOSSIPCHAT
+from bench.real import partial_partitions
 from bench.real.false_positives import Tally, count_reports, measure
+from bench.real.partial_partitions import PartialResult
 from testbed.network.config import NetworkConfig
 from testbed.network.interfaces import delay_unavailable_reason
 from testbed.network.namespaces import namespaces_unavailable_reason
@@ -20,6 +22,31 @@ def test_simulated_packet_loss_is_reported_in_a_row_of_its_own() -> None:
     tables = format_tables([(job, simulate(job))])
 
     assert "| 10% of all packets are lost | 0 | 0 | 0 | 1 |" in tables
+
+
+def test_simulated_partial_partition_is_reported_in_a_row_of_its_own() -> None:
+    job = Job(size=5, scenario="bridge", level=0, seed=1, seconds=9)
+    late = PartialResult(
+        "serf", "bridge", size=5, seed=1, report_times=[3.0, 41.0, 52.0]
+    )
+
+    table = partial_partitions.format_table([simulate_partial(job), late], seconds=60)
+
+    assert "| bridge: gossipchat, 5 members, 1 run | 0 | 0 | none |" in table
+    assert "| bridge: serf, 5 members, 1 run | 1 | 2 | 52 |" in table
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_real_members_on_both_sides_of_a_bridge_are_not_declared_dead() -> None:
+    if reason := namespaces_unavailable_reason():
+        pytest.skip(reason)
+
+    result = partial_partitions.measure(
+        GOSSIPCHAT, "bridge", size=5, seed=0, seconds=8, network=NetworkConfig()
+    )
+
+    assert result.report_times == []
 
 
 def test_false_positive_count_excludes_duplicates_and_deaths_of_faulty_members() -> (
