@@ -81,7 +81,7 @@ class Cluster(ThreadedCluster):
         Raises:
             WaitTimeoutError: No other member was reached in time. The member keeps
                 trying.
-            UsageError: The member stopped before it had joined.
+            UsageError: The member has stopped.
         """
         self._call(self._operations.joined, timeout)
 

@@ -127,6 +127,7 @@ class TwistedErrorTests(IntegrationTestCase):
         store = await self.call(cluster.kv)
         await self.call(cluster.abort)
         calls = [
+            cluster.joined,
             partial(cluster.join, DEAD_SEED),
             cluster.status,
             cluster.metrics,
@@ -149,6 +150,25 @@ class TwistedErrorTests(IntegrationTestCase):
 
         for call in calls:
             await self.expect(UsageError, "has stopped", self.call(call))
+
+    async def test_stopped_member_accepts_no_function_that_it_would_never_call(
+        self,
+    ) -> None:
+        cluster = await self.start_with_log()
+        store = await self.call(cluster.kv)
+        await self.call(cluster.leave)
+        registrations = [
+            cluster.subscribe,
+            cluster.subscribe_events,
+            cluster.subscribe_broadcasts,
+            partial(cluster.answer, "load"),
+            store.subscribe,
+        ]
+
+        for register in registrations:
+            # These tests close an AsyncCluster's loop after each call.
+            with self.raises(UsageError, "has stopped|loop .* is closed"):
+                register(print)
 
     async def test_call_that_may_work_later_raises_a_refused_error(self) -> None:
         cluster = await self.start(overrides={"kv": {"max_bytes": 1500}})

@@ -162,7 +162,7 @@ sys.exit(worker.exitcode)
 
 PROGRAM_THAT_IS_INTERRUPTED = """
 import faulthandler, itertools, sys
-from gossipchat import AsyncCluster, Cluster
+from gossipchat import Cluster, UsageError
 
 def interrupt(step):
     # Like a signal handler, a profile function runs in the middle of other code.
@@ -183,7 +183,10 @@ for step in itertools.count():
         events = cluster.events()
         cluster.event("deploy")
         interrupt(step)
-        cluster.joined()
+        try:
+            cluster.joined()
+        except UsageError:
+            assert step in interrupted
         next(events, None)
         sys.setprofile(None)
     if step not in interrupted:
