@@ -196,9 +196,8 @@ def _doubt_conversation(caller: Caller, room: str) -> None:
 
     After a failed command such as ``/join``, they may think that they are elsewhere.
     """
-    with suppress(
-        RefusedError, UsageError
-    ):  # Nothing can be sent to an unknown conversation.
+    # Nothing can be sent to an unknown conversation.
+    with suppress(RefusedError, UsageError):
         caller.doubted_conversation = caller.view.names.resolve(room)
 
 
