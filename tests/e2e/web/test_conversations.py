@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from selenium.webdriver import ActionChains
+from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from testbed.lab import Lab, NodeProcess
@@ -190,6 +191,30 @@ def test_inline_code_shows_no_backticks_but_is_copied_with_them(scene: Scene) ->
     assert "`" not in ui.messages[0]
 
 
+def test_copied_text_has_no_toolbar_and_no_line_break_after_lone_code(
+    scene: Scene,
+) -> None:
+    ui, _, ben, room = scene
+    ben.say("`reboot`", room)
+    ben.say("or `halt`", room)
+    wait_for_messages(ui, "reboot", "or halt")
+    grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
+
+    code = ui.driver.find_element(By.CSS_SELECTOR, ".message-text code")
+    ActionChains(ui.driver, duration=0).click(code).click().click().perform()
+    keys(ui, "c", holding=Keys.CONTROL)
+    ui.wait_for(lambda: clipboard(ui) == "reboot", "the bare code")
+
+    ui.wait_for_text("👍", ".message-toolbar")
+    ui.driver.execute_script("""
+        const [first, last] = document.querySelectorAll(".message-text");
+        getSelection().setBaseAndExtent(first, 0, last, last.childNodes.length);
+    """)
+    keys(ui, "c", holding=Keys.CONTROL)
+    ui.wait_for(lambda: "halt" in clipboard(ui), "both messages")
+    assert clipboard(ui).split() == ["`reboot`", "ben", "or", "`halt`"]
+
+
 def test_code_block_has_the_full_width_and_nothing_covers_its_code(
     scene: Scene,
 ) -> None:
@@ -223,6 +248,17 @@ def test_composer_replaces_typed_emoji_names_and_adds_lines_to_code(
         "grep :tada:",
         "grep :smi",
     ]
+
+
+def test_undo_and_redo_switch_between_an_emoji_and_its_name(scene: Scene) -> None:
+    ui = scene[0]
+    ui.composer.send_keys("done :tada:")
+    assert draft(ui) == "done 🎉"
+
+    keys(ui, "z", holding=Keys.CONTROL)
+    assert draft(ui) == "done :tada:"
+    keys(ui, "y", holding=Keys.CONTROL)
+    assert draft(ui) == "done 🎉"
 
 
 def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) -> None:

@@ -115,13 +115,9 @@ export function Composer({ conversation, thread }) {
    */
   function insert(replacement, replacedLength = 0) {
     box().focus();
-    box().setRangeText(
-      replacement,
-      box().selectionStart - replacedLength,
-      box().selectionEnd,
-      "end",
-    );
-    handleChange();
+    box().selectionStart -= replacedLength;
+    // Unlike `setRangeText`, this keeps the browser's undo history intact.
+    document.execCommand("insertText", false, replacement);
   }
 
   /** @param {number} index */

@@ -14,7 +14,7 @@ export function copySource(event, message) {
   const selection = getSelection();
   if (!message.text || event.target instanceof HTMLInputElement) return;
   if (selection && !selection.isCollapsed) {
-    const selected = selection.getRangeAt(0).toString().trim();
+    const selected = selectedText(selection.getRangeAt(0));
     /** @param {string} selector */
     const isExactly = (selector) =>
       event.currentTarget.querySelector(selector)?.textContent?.trim() === selected;
@@ -38,8 +38,14 @@ function copyWithBackticks(event) {
   const codes = [...document.querySelectorAll("code[data-backticks]")].filter((code) =>
     isTextSelected(range, code),
   );
-  const isOnlyCode = codes[0]?.textContent?.trim() === range.toString().trim();
-  if (codes.length === 0 || isOnlyCode) return;
+  if (codes.length === 0) return;
+  event.preventDefault();
+  const bare = codes[0].textContent?.trim();
+  if (bare === selectedText(range)) {
+    // A triple click also selects a line break, which would make a shell run the code at once.
+    event.clipboardData?.setData("text/plain", bare);
+    return;
+  }
 
   // Only the browser knows where the selected blocks break lines, so it has to see the backticks.
   const added = codes.flatMap((code) => {
@@ -53,8 +59,18 @@ function copyWithBackticks(event) {
     return [opening, closing];
   });
   event.clipboardData?.setData("text/plain", selection.toString());
-  event.preventDefault();
   for (const node of added) node.remove();
+}
+
+/**
+ * Return a selection's text, without the toolbar that a triple click reaches across.
+ *
+ * @param {Range} range
+ */
+function selectedText(range) {
+  const contents = range.cloneContents();
+  for (const toolbar of contents.querySelectorAll(".message-toolbar")) toolbar.remove();
+  return contents.textContent?.trim();
 }
 
 /** @type {(range: Range, code: Element) => boolean} */
