@@ -132,6 +132,7 @@ class Harness:
         conditions: The network's delay and packet loss.
         with_links: Whether to run complete nodes. Otherwise only membership runs, as
             if no link could be opened, and all claims spread by gossip.
+        with_chat: Whether those complete nodes have chat.
 
     Attributes:
         names: The member names: ``n0``, ``n1`` and so on.
@@ -148,6 +149,7 @@ class Harness:
         conditions: NetworkConditions | None = None,
         *,
         with_links: bool = True,
+        with_chat: bool = True,
     ) -> None:
         self.scheduler = Scheduler(seed)
         self.network = Network(self.scheduler, conditions)
@@ -157,7 +159,7 @@ class Harness:
         self.faulty: list[str] = []
         self.cluster = SimulatedCluster(seed, network=self.network)
         self.cluster.membership_only = not with_links
-        self.names = self.cluster.start_converged(size)
+        self.names = self.cluster.start_converged(size, with_chat=with_chat)
         self.cluster.on_effect = self._record_status_change
         self.participants = self.cluster.nodes
         self.hosts = {name: member.host for name, member in self.participants.items()}
@@ -473,12 +475,12 @@ def measure_partial_partition(
     size: int, seed: int, shape: str, duration: float
 ) -> list[float]:
     """
-    Cut a cluster in one of the ``SHAPES`` for ``duration`` seconds.
+    Cut a cluster without chat in one of the ``SHAPES`` for ``duration`` seconds.
 
     Returns:
         The seconds from the cut until each report of a death, by any member.
     """
-    harness = Harness(seed, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK, with_chat=False)
     harness.run(WARM_UP)
     names = harness.rng.sample(harness.names, size)
     harness.network.block(blocked_routes(shape, names, harness.rng))
