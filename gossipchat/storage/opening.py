@@ -51,7 +51,7 @@ def _open_database(
     path: Path, wall_ms: int, local_author: AuthorKey | None, *, has_run: bool
 ) -> OpenedDatabase:
     database.create(path)
-    is_log_damaged = has_lost_commits(path)
+    is_log_damaged = has_lost_commits(path, may_be_truncated=True)
     connection = database.connect(path)
     try:
         database.prepare(connection, path)

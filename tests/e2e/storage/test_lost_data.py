@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -74,8 +75,14 @@ def test_missing_or_empty_database_is_reported(
 
 
 @pytest.mark.promise("disks")
-@pytest.mark.parametrize("name", ["gossipchat.db", "kv.db"])
-@pytest.mark.parametrize("damage", [Path.unlink, empty, cut_in_half, flip_a_byte])
+@pytest.mark.parametrize(
+    ("name", "damage"),
+    [
+        *product(["gossipchat.db", "kv.db"], [Path.unlink, cut_in_half, flip_a_byte]),
+        # A power cut can leave the other log empty without any loss.
+        ("kv.db", empty),
+    ],
+)
 def test_log_that_is_damaged_after_a_crash_is_reported(
     lab: Lab, name: str, damage: Callable[[Path], None]
 ) -> None:
