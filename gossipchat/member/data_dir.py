@@ -51,6 +51,10 @@ from gossipchat.member.state_files import (
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
 
+KV_FILE_COUNTER = "has-kv-file"
+"""The counter that shows whether the store has been saved in a file. ``members.json``
+has it with and without chat, so that it also outlasts the loss of both databases."""
+
 _DATABASE_COUNTER = "has-database"
 
 _PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -299,12 +303,14 @@ class SpareMemberFile(MemberFile):
             super().remember([events.PersistCounter(_DATABASE_COUNTER, 1)])
 
     def remember(self, changes: Iterable[object]) -> None:
-        """Persist changes to the members that can be dialed."""
+        """Persist changes to the members that can be dialed, and to one counter."""
         for change in changes:
             match change:
                 case events.PersistMember(name) if change.address.is_relayed:
                     super().remember([events.ForgetMember(name)])
                 case events.PersistMember() | events.ForgetMember():
+                    super().remember([change])
+                case events.PersistCounter(name) if name == KV_FILE_COUNTER:
                     super().remember([change])
 
 

@@ -132,3 +132,40 @@ def test_crashes_restores_and_turning_chat_on_are_not_reported_as_losses(
     assert node.run_in_process("restore", archive).returncode == 0
     node.restart()
     assert losses(node) == []
+
+
+@pytest.mark.parametrize("has_chat_at_first", [True, False])
+def test_lost_store_is_reported_once_although_chat_is_turned_on_or_off(
+    lab: Lab, has_chat_at_first: bool
+) -> None:
+    node = lab.start("anna", "--no-chat")
+    assert node.stop() == 0
+    modes = [node.options[:-1], node.options]
+    first, second = modes if has_chat_at_first else reversed(modes)
+    node.options = first
+    node.restart()
+    write_something(node)
+    assert node.stop() == 0
+    (node.data_dir / "kv.db").unlink()
+
+    node.options = second
+    assert_reported_once(node, node.data_dir / "kv.db", "was missing or empty")
+
+    assert node.stop() == 0
+    node.options = first
+    node.restart()
+    assert losses(node) == []
+
+
+def test_both_databases_are_reported_if_they_are_lost_together(lab: Lab) -> None:
+    node = lab.start("anna")
+    write_something(node)
+    assert node.stop() == 0
+    paths = [node.data_dir / name for name in ("gossipchat.db", "kv.db")]
+    for path in paths:
+        path.unlink()
+
+    node.restart()
+
+    for path in paths:
+        assert f"{path} was missing or empty" in " ".join(losses(node))

@@ -38,7 +38,11 @@ from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.member.async_utils import call_in_worker, deferred, poll_until
 from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.data_dir import SpareMemberFile, read_encryption_key
+from gossipchat.member.data_dir import (
+    KV_FILE_COUNTER,
+    SpareMemberFile,
+    read_encryption_key,
+)
 from gossipchat.member.monitoring.status import (
     file_warnings,
     limit_warnings,
@@ -135,7 +139,7 @@ class ChatStorage:
             on_crash=partial(self._reactor.callFromThread, self._storage_crashed),
         )
         self._spare = SpareMemberFile(files)
-        spare, _ = self._spare.open()
+        spare, spare_counters = self._spare.open()
         self.stored = self.database.open(
             wall_ms(), local_author=transport.key, has_run=self._spare.had_database
         )
@@ -143,9 +147,10 @@ class ChatStorage:
         members = {member.name: member for member in self.stored.members}
         for member in spare:
             members.setdefault(member.name, member)
-        return Remembered(
-            members=tuple(members.values()), counters=self.stored.counters
-        )
+        counters = dict(self.stored.counters)
+        if KV_FILE_COUNTER in spare_counters:
+            counters[KV_FILE_COUNTER] = spare_counters[KV_FILE_COUNTER]
+        return Remembered(members=tuple(members.values()), counters=counters)
 
     def make_machines(
         self,
