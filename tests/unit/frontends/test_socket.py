@@ -152,7 +152,11 @@ async def test_response_to_a_leave_request_is_delivered_before_the_service_stops
     _greeting, *responses = await deferToThread(request_leave)
 
     await stopping[0]
-    left = {"has_only_copy": False, "has_unconfirmed_writes": False}
+    left = {
+        "has_only_copy": False,
+        "has_unconfirmed_writes": False,
+        "is_removed": False,
+    }
     assert responses == [{"id": 1, "ok": left}]
 
 
