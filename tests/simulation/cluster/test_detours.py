@@ -302,6 +302,21 @@ def test_query_finds_a_detour_that_no_probe_has_found_yet(shape: str) -> None:
     query_by_name(cut(shape, 25, seconds=0))
 
 
+def test_query_to_everybody_from_a_spur_also_reaches_its_only_neighbor() -> None:
+    cluster, near, far, middle = cut("spur", 17)
+
+    for _ in range(3):
+        query_everybody(Cut(cluster, near=far, far=near, middle=middle))
+        cluster.notifications.clear()
+
+
+def test_slow_member_in_the_middle_is_not_overloaded_into_verdicts() -> None:
+    bridge = cut("bridge", 17, seconds=0)
+    bridge.cluster.limit_cpu(bridge.middle.name, 0.1)
+
+    stay_alive(bridge)
+
+
 def test_row_reaches_every_member_of_a_star_beyond_the_hubs_limit_on_links() -> None:
     star = cut("star", 24)
 

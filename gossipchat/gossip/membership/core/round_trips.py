@@ -104,7 +104,8 @@ def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
 def slow_path_timeout(state: MembershipState, member: MemberRecord) -> float:
     """Return a member's ack timeout if its path is slow or relayed, and otherwise 0."""
     rtt = expected_rtt(state, member) or 0.0
-    if is_relayed(state, member):
+    # A helper is a relay too. If it is busy, impatience would only add to its load.
+    if is_relayed(state, member) or member.helper is not None:
         return min(_with_margin(rtt) + RELAY_ALLOWANCE, MAX_ACK_TIMEOUT)
     if rtt > MAX_FAST_RTT:
         return min(_with_margin(rtt), MAX_ACK_TIMEOUT)

@@ -314,6 +314,8 @@ def _ping_other_members(
     verifiers = _verifiers(state, suspect)
     if verifiers:
         verifiers += [member for member in members.named(check.accusers) if member.key]
+    # Pings through a helper would load it just when it may be the cause of the delay.
+    verifiers = [member for member in verifiers if member.helper is None]
     suspicion = state.suspicion_of(suspect)
     packets = {
         member.name: member.packet(_test_ping(state, check, member), suspicion)
