@@ -20,6 +20,10 @@ from gossipchat.gossip.membership.events import (
     Status,
 )
 
+MAX_PATH_CHECKS = 15
+"""Maximum number of members whose direct paths are being checked, or that are marked as
+indirect. Any others that are behind a detour are checked only by their probes."""
+
 
 class ListedMember(Protocol):
     """A member's current record. Unlike a ``Member``, it changes with the list."""

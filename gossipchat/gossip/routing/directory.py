@@ -22,6 +22,7 @@ from gossipchat.base.types import Address, AuthorKey, NodeName, split_host_port
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import ROUTE_TAG
 from gossipchat.gossip.membership.member_list import (
+    MAX_PATH_CHECKS,
     ListedMember,
     MemberList,
     MembersChanged,
@@ -160,9 +161,12 @@ class RouteDirectory:
         helper = member.record.helper if member else None
         return helper.key if helper is not None and helper.is_live else None
 
-    def has_indirect_member(self) -> bool:
-        """Return whether the direct path to any member is known to be cut."""
-        return any(member.is_indirect for member in self._members.detoured)
+    def is_cut_off(self, member: KnownNode) -> bool:
+        """Return whether a member's direct path has failed its check, or all have."""
+        if member.record.is_indirect:
+            return True
+        failed_checks = sum(each.is_indirect for each in self._members.detoured)
+        return failed_checks >= MAX_PATH_CHECKS
 
     def is_serf_agent(self, address: Address) -> bool:
         """Return whether an address belongs to a member without an identity key."""

@@ -88,9 +88,9 @@ class TransferRoutes:
             keys += [relay.key for relay in state.members.relays_in(member.route)]
             keys += state.relays
         # A relay speaks for the member, and any member can pose as a helper. It cannot
-        # make a direct path fail its check.
+        # make another member's direct path fail its check.
         helper = state.members.helper_of(key)
-        if helper is not None and state.members.has_indirect_member():
+        if helper is not None and state.members.is_cut_off(member):
             keys.append(helper)
         usable = (
             relay.key

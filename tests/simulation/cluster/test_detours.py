@@ -13,7 +13,7 @@ from typing import NamedTuple, get_args
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.types import NodeName, room_name
+from gossipchat.base.types import NodeName, relayed_address, room_name
 from gossipchat.chat.core.events import LocalTyping, PersonTyping, ReceiptChanged
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.gossip.effects import Notify, RequestCompleted
@@ -22,6 +22,7 @@ from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.routing import events as routing
 from gossipchat.gossip.routing.machine import Routing
+from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
 from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import Components, SimulatedCluster, SimulatedNode
@@ -315,6 +316,25 @@ def test_slow_member_in_the_middle_is_not_overloaded_into_verdicts() -> None:
     bridge.cluster.limit_cpu(bridge.middle.name, 0.1)
 
     stay_alive(bridge)
+
+
+def test_member_that_cuts_its_own_path_cannot_relay_files_in_anothers_name() -> None:
+    _, near, attacker, middle = cut("link", 4, with_chat=True, seconds=15)
+    routes = TransferRoutes(near.running_peer.routing.state)
+    assert routes.relays_to(attacker.key)
+
+    forged = events.Detour(origin=middle.key, helper=attacker.key)
+    near.handle(events.PacketReceived(relayed_address(middle.key), (), forged))
+
+    assert routes.relays_to(middle.key) == []
+
+
+def test_file_leaves_a_spur_that_has_more_cut_paths_than_it_checks() -> None:
+    cluster, _, spur, middle = cut("spur", 19, with_chat=True, seconds=60)
+    listed = spur.running_peer.membership.state.members.detoured.values()
+    unchecked = next(member for member in listed if not member.is_indirect)
+
+    share_a_file(Cut(cluster, spur, cluster.nodes[unchecked.name], middle))
 
 
 def test_row_reaches_every_member_of_a_star_beyond_the_hubs_limit_on_links() -> None:

@@ -28,6 +28,7 @@ from gossipchat.gossip.membership.core.state import (
     on_ack,
 )
 from gossipchat.gossip.membership.events import Detour, Effect, Path, SendPacket
+from gossipchat.gossip.membership.member_list import MAX_PATH_CHECKS
 from gossipchat.gossip.wire.memberlist import NO_NAME, IndirectPing, Ping
 
 MAX_SEARCHED_MEMBERS = 32
@@ -40,10 +41,6 @@ lost together with the probe's ping once in three million probes."""
 
 CONFIRMING_INTERVAL = 0.25
 """Seconds between those pings. Concurrent checks take turns at this pace."""
-
-MAX_CHECKS = 15
-"""Maximum number of members that are being checked or are marked. Any others that are
-behind a detour are checked only by their probes."""
 
 SURVEY_BUDGET = 128 * 128
 """Maximum number of pings in all the members' surveys together. One helper may have to
@@ -198,7 +195,7 @@ def _record_helper(
         started_at=now,
         member=member,
     )
-    if len(checks) < MAX_CHECKS:
+    if len(checks) < MAX_PATH_CHECKS:
         checks[member.name] = check
         return _continue_pinging(state, check, now)
     # A single ping still shows whether the detour is needed at all.
