@@ -313,7 +313,7 @@ def test_query_to_everybody_from_a_spur_also_reaches_its_only_neighbor() -> None
 
 def test_slow_member_in_the_middle_is_not_overloaded_into_verdicts() -> None:
     bridge = cut("bridge", 17, seconds=0)
-    bridge.cluster.limit_cpu(bridge.middle.name, 0.1)
+    bridge.cluster.limit_cpu(bridge.middle.name, 0.08)
 
     stay_alive(bridge)
 
@@ -380,6 +380,27 @@ def test_loss_of_the_only_member_in_the_middle_is_an_ordinary_partition() -> Non
     bridge.wait_for(is_detected, 8)
     bridge.cluster.heal()
     bridge.wait_for(bridge.cluster.membership_converged, 3)
+
+
+def test_star_is_whole_again_soon_after_its_hub_has_left_and_returned() -> None:
+    cluster, near, _, hub = star = cut("star", 13)
+    cluster.leave(hub.name)
+    cluster.run(10)
+
+    cluster.start(hub.name, seeds=[near.name])
+
+    star.wait_for(cluster.membership_converged, 20)
+
+
+def test_query_to_everybody_replaces_helpers_that_no_longer_reach_anybody() -> None:
+    bridge = cut("bridge", 32)
+    names = list(bridge.cluster.nodes)
+    names[1], names[16] = names[16], names[1]
+    bridge.cluster.heal()
+    bridge.cluster.block(blocked_routes("bridge", names, Random(0)))
+    bridge.cluster.run(SEARCH_TIME)
+
+    query_everybody(bridge)
 
 
 def test_detours_carry_nothing_before_a_cut_and_soon_after_its_repair() -> None:
