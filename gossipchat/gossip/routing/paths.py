@@ -8,10 +8,11 @@ is cheap, and it means that nothing has to be detected when a relay crashes, sta
 silently discards packets. The other copy is already on its way.
 
 A packet for a member behind a detour travels in the same way: directly, and through the
-helper that membership remembers (see ``membership.core.detours``).
+helper that membership remembers (see ``membership.core.detours``). It goes to that
+helper over UDP if possible.
 
-Each hop uses a link if there is one. Otherwise two reachable members use UDP, so that a
-large cluster does not need a link from every member to every relay.
+Every other hop uses a link if there is one. Otherwise two reachable members use UDP, so
+that a large cluster does not need a link from every member to every relay.
 """
 
 from bisect import bisect
@@ -102,14 +103,18 @@ def send_with_detour(
     target = None if packet.path is Path.DIRECT else state.members.key_at(packet.to)
     if target is None:
         return [packet]
-    helper = state.members.helper_of(target) or packet.helper
-    if helper is None or helper == target:
+    key = state.members.helper_of(target) or packet.helper
+    helper = state.members.get(key) if key and key != target else None
+    if helper is None:
         return [packet]
     effects: list[Effect] = [] if packet.path is Path.DETOUR else [packet]
     for parts in split_into_packets(packet.parts):
-        effects += send_to_hop(
-            state, helper, _wrap(state, target, packet.to, parts), now
-        )
+        routed = _wrap(state, target, packet.to, parts)
+        if _can_use_udp(state, helper):
+            # A link would queue the packets for a busy helper until they are useless.
+            effects.append(_datagram(state, helper.address, routed))
+        else:
+            effects += send_to_hop(state, helper.key, routed, now)
     return [*effects, Count("routing.detoured")]
 
 

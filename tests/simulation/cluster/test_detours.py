@@ -318,6 +318,18 @@ def test_slow_member_in_the_middle_is_not_overloaded_into_verdicts() -> None:
     stay_alive(bridge)
 
 
+def test_busy_member_in_the_middle_drops_packets_instead_of_queueing_them() -> None:
+    """A backlog on its links would make every later ack late as well."""
+    bridge = cut("bridge", 25, seconds=0)
+    bridge.cluster.limit_cpu(bridge.middle.name, 0.1)
+    bridge.cluster.run(SEARCH_TIME)
+    settled_at = bridge.cluster.scheduler.now
+
+    bridge.cluster.run(15)
+
+    assert not members_reported_as(bridge.cluster, Status.DEAD, since=settled_at)
+
+
 def test_member_that_cuts_its_own_path_cannot_relay_files_in_anothers_name() -> None:
     _, near, attacker, middle = cut("link", 4, with_chat=True, seconds=15)
     routes = TransferRoutes(near.running_peer.routing.state)

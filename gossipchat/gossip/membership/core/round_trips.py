@@ -169,7 +169,8 @@ def handle_member_responding(
     Measure the round trip to a gossipchat node that has just joined, moved or refuted.
     """
     member = state.members.get(event.name)
-    if member is None or member.key is None:
+    # One helper would have to forward every node's pings. Probes measure a detour.
+    if member is None or member.key is None or member.helper is not None:
         return []
     cluster_size = state.members.live_count
     is_small_cluster = cluster_size <= MAX_SIZE_TO_MEASURE_AT_ONCE
