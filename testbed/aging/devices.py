@@ -31,6 +31,7 @@ from gossipchat.gossip.log.batch import claimed_author
 from gossipchat.gossip.membership.events import Member
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.replication.machine import Replication
+from gossipchat.gossip.wire.datagrams import SendDatagram
 from gossipchat.gossip.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.storage.engine.database import connect
@@ -320,6 +321,11 @@ class _PeerWithoutTransfers(LogPeer):
 
     def handle(self, event: Any, moment: Moment) -> list[Any]:
         return [] if isinstance(event, files.Event) else super().handle(event, moment)
+
+    def _route(self, source: str, effect: Any, moment: Moment) -> list[Any]:
+        if isinstance(effect, SendDatagram):
+            return []  # This network has only links.
+        return super()._route(source, effect, moment)
 
 
 def _time_to_next_timer(node: RunningDevice) -> float:
