@@ -445,6 +445,24 @@ def test_gossipchat_node_replaces_a_serf_agent_as_the_helper() -> None:
     query_by_name(Cut(cluster, nodes["n0"], nodes["n6"], nodes["n1"]))
 
 
+def test_reachable_member_replaces_a_member_behind_nat_as_the_helper() -> None:
+    cluster = SimulatedCluster(seed=0)
+    near, far, middle = (cluster.nodes[name] for name in cluster.start_all(3))
+    cluster.start("laptop", [near.name], site=cluster.add_site("home"))
+    cluster.network.set_delay(middle.name, 0.005)
+    cluster.run(20)
+
+    cluster.partition([near.name], [far.name])
+    cluster.run(SEARCH_TIME)
+
+    helpers = set()
+    for _ in range(20):
+        cluster.run(1)
+        helper = near.running_peer.membership.state.members.detoured[far.name].helper
+        helpers.add(helper.name if helper else None)
+    assert helpers == {middle.name}
+
+
 def test_operation_on_keys_names_a_member_that_did_not_respond() -> None:
     link = cut("link", 4, seconds=0)
     link.cluster.pause(link.middle.name)

@@ -157,15 +157,19 @@ def handle_detoured_packet(
 def handle_helper_ack(
     state: MembershipState, request: HelperPing, now: float, *, is_first: bool
 ) -> list[Effect]:
-    """Remember a helper if its ack is the first, or if it can replace a Serf agent."""
+    """Remember a helper if its ack is the first, or if it can replace a poor one."""
     member = state.members.get(request.name)
     if member is None:
         return []
-    # An agent forwards only pings.
-    has_agent = member.helper is not None and member.helper.key is None
-    if not is_first and not has_agent:
+    has_poor_helper = member.helper is not None and _forwards_only_pings(member.helper)
+    if not is_first and not has_poor_helper:
         return []
     return _record_helper(state, member, request.helper, now)
+
+
+def _forwards_only_pings(helper: MemberRecord) -> bool:
+    """Return whether a helper is a Serf agent or is behind NAT."""
+    return helper.key is None or helper.address.is_relayed
 
 
 def handle_direct_ack(state: MembershipState, check: Check) -> list[Effect]:
