@@ -227,7 +227,8 @@ class WarningNotices:
 
         Args:
             status: The node's status.
-            shown: The warnings to announce, if not all of them.
+            shown: The warnings to announce, if not all of them. An outage that has
+                been announced is followed to its end, whichever warning continues it.
         """
         if status.is_leaving:
             return []  # The node no longer looks, which does not mean that all is well.
@@ -235,7 +236,13 @@ class WarningNotices:
         has_restarted = status.started_ms != self._started_ms
         self._started_ms = status.started_ms
         previous = {} if has_restarted else self._shown
-        listed = status.warnings if shown is None else shown
+        listed = list(status.warnings if shown is None else shown)
+        listed += [
+            warning
+            for warning in status.warnings
+            if warning not in listed
+            and any(_covers(each.told, warning) for each in previous.values())
+        ]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
         self._shown = {}

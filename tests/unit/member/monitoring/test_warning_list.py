@@ -167,8 +167,13 @@ def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
 
 def lines_for(
     *steps: tuple[float, warnings.WarningKind | None, str],
+    only: warnings.WarningKind | None = None,
 ) -> list[list[str]]:
-    """Return the lines at some uptimes, at which a warning names some members."""
+    """
+    Return the lines at some uptimes, at which a warning names some members.
+
+    With ``only``, the client asks for no other kind of warning.
+    """
     notices = WarningNotices()
     lines = []
     for uptime, kind, missing in steps:
@@ -178,17 +183,18 @@ def lines_for(
             problem = kind.problem("", summary=missing, members=members, delay=0)
             harness.problems.append(problem)
         status = harness.status(started_ms=0)
-        lines.append(
-            notices.update(replace(status, uptime_s=uptime, unreachable=members))
-        )
+        status = replace(status, uptime_s=uptime, unreachable=members)
+        shown = None if only in (None, kind) else []
+        lines.append(notices.update(status, shown))
     return lines
 
 
 @pytest.mark.parametrize(
     "kind", [warnings.MEMBERS_DEAD, warnings.SERVER_UNREACHABLE, warnings.PARTITION]
 )
+@pytest.mark.parametrize("only", [None, warnings.PARTITION])
 def test_end_of_a_partition_is_announced_although_some_members_stay_away(
-    kind: warnings.WarningKind,
+    kind: warnings.WarningKind, only: warnings.WarningKind | None
 ) -> None:
     lines = lines_for(
         (0, warnings.PARTITION, "a b c"),
@@ -196,6 +202,7 @@ def test_end_of_a_partition_is_announced_although_some_members_stay_away(
         (70, kind, "b c"),
         (80, kind, "b c"),
         (90, None, ""),
+        only=only,
     )
 
     assert lines == [
@@ -205,6 +212,18 @@ def test_end_of_a_partition_is_announced_although_some_members_stay_away(
         [],
         ["Resolved: b c."],
     ]
+
+
+def test_client_that_only_shows_partitions_is_not_told_of_an_unrelated_death() -> None:
+    lines = lines_for(
+        (0, warnings.PARTITION, "a b"),
+        (60, warnings.MEMBERS_DEAD, "c"),
+        (80, warnings.MEMBERS_DEAD, "c"),
+        (90, None, ""),
+        only=warnings.PARTITION,
+    )
+
+    assert lines == [["Warning: a b."], ["Resolved: a b."], [], []]
 
 
 def test_members_that_return_one_by_one_get_one_line() -> None:
