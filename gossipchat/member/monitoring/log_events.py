@@ -97,6 +97,7 @@ class EventLog:
         now: Returns the current time in seconds.
         call_later: Calls a function after a delay in seconds.
         name_of: Returns the name of the member with a given identity key, if known.
+        is_seed: Returns whether an address is a seed's, which the node keeps trying.
     """
 
     def __init__(
@@ -104,8 +105,10 @@ class EventLog:
         now: Callable[[], float],
         call_later: Callable[[float, Callable[[], None]], object],
         name_of: Callable[[AuthorKey], str | None] = lambda _: None,
+        is_seed: Callable[[Address], bool] = lambda _: False,
     ) -> None:
         self._name_of = name_of
+        self._is_seed = is_seed
         self._now = now
         self._call_later = call_later
         # When the latest members reached each status.
@@ -129,8 +132,7 @@ class EventLog:
             case Joined(address):
                 self._log_join(address)
             case JoinFailed(address, reason):
-                cause = without_repeated_address(reason, str(address))
-                self._warn_once(_join_subject(address), f"{cause}; retrying")
+                self._log_failed_join(address, reason)
             case ReachabilityChanged():
                 self._write(LogLevel.info, _describe_reachability(event))
             case WarningChange():
@@ -259,6 +261,11 @@ class EventLog:
         if earlier_failures or not self._has_joined:
             self._has_joined = True
             self._write(LogLevel.info, f"joined the cluster through {address}")
+
+    def _log_failed_join(self, address: Address, reason: str) -> None:
+        cause = without_repeated_address(reason, str(address))
+        message = f"{cause}; retrying" if self._is_seed(address) else cause
+        self._warn_once(_join_subject(address), message)
 
     def _warn_once(
         self,

@@ -72,7 +72,10 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
     A step is either an event, or a number of seconds by which to advance the clock.
     """
     clock = Clock()
-    event_log = EventLog(clock.seconds, clock.callLater)
+    seeds = (SEED, OTHER_SEED)
+    event_log = EventLog(
+        clock.seconds, clock.callLater, is_seed=lambda address: address in seeds
+    )
     active = WarningList(clock, lambda: 0)
     undecodable = UndecodablePackets(clock.seconds)
     active.add_source(undecodable.problems)
@@ -217,6 +220,12 @@ def test_status_warning_is_listed_for_as_long_as_it_applies(
 
 
 @pytest.mark.promise("nat")
+def test_failed_join_through_an_address_that_is_no_seed_promises_no_retry() -> None:
+    lines, _ = play([JoinFailed(Address("10.0.0.3", 1), "connection refused")])
+
+    assert lines == ["cannot join through 10.0.0.3:1: connection refused"]
+
+
 def test_members_that_fail_and_return_together_are_logged_in_a_few_lines() -> None:
     """In each of two partitions, 50 members become suspect, die and return."""
     clock = Clock()
