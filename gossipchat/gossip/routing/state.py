@@ -71,6 +71,8 @@ class OpenLink(Struct):
     """When the link opened, or last delivered a routing frame."""
     silent_at: float = -inf
     """When TCP last reported that the peer's host is not acknowledging data."""
+    synced_at: float = -inf
+    """When this node last started a push/pull at the peer's request."""
 
     def is_silent(self, now: float) -> bool:
         """Return whether data that is written to the link is currently stuck."""
@@ -197,7 +199,6 @@ class RoutingState:
     )
     """Addresses from routed pings whose senders are not in the member list yet."""
     questions: dict[int, LinkQuestion] = field(default_factory=dict)
-    synced_at: float = -inf
 
     # Used by ``relays``.
     relays: tuple[AuthorKey, ...] = ()

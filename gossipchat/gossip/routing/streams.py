@@ -32,7 +32,8 @@ QUERY_POINT = 0.6
 preceding pings have been on their links for long enough to reveal a vanished host."""
 
 SYNC_INTERVAL = 1.0
-"""Minimum seconds between push/pulls that this node starts at a peer's request."""
+"""Minimum seconds between push/pulls that this node starts at one peer's request. Peers
+ask at a fixed interval, so a limit for all of them would always refuse the same one."""
 
 
 def open_stream(state: RoutingState, request: OpenStream, now: float) -> list[Effect]:
@@ -64,12 +65,13 @@ def handle_start_push_pull(
     state: RoutingState, peer: AuthorKey, now: float
 ) -> list[Effect]:
     """Start a push/pull with a peer that cannot connect to this node."""
-    if not state.is_relayed or now < state.synced_at + SYNC_INTERVAL:
+    link = state.links[peer]
+    if not state.is_relayed or now < link.synced_at + SYNC_INTERVAL:
         return []
     member = state.members.get(peer)
     if member is None:
         return []
-    state.synced_at = now
+    link.synced_at = now
     is_dialable = relays.address_to_dial(state, peer, now) is not None
     return [PassUp(SyncRequest(member.address))] if is_dialable else []
 

@@ -483,6 +483,14 @@ def test_relay_asks_the_relayed_member_to_start_the_push_pull() -> None:
     assert node.receive("r1", StartPushPull()) == []
 
 
+def test_request_for_a_push_pull_is_granted_right_after_that_of_another_peer() -> None:
+    """Each peer asks at the same interval, so the second one would always lose."""
+    node = laptop()
+
+    assert node.receive("r1", StartPushPull()).of(SyncRequest)
+    assert node.receive("r2", StartPushPull()).of(SyncRequest)
+
+
 def test_join_through_a_lan_seed_succeeds_although_it_advertises_another_address() -> (
     None
 ):
