@@ -136,15 +136,16 @@ def check_detours(
 
 def _is_joined(pair: Pair, nodes: Sequence[SimulatedNode]) -> bool:
     """Return whether two nodes have a neighbor in common, which may be one of them."""
-    # A node behind NAT forwards nothing for others.
-    helpers = [node for node in nodes if node.site is None]
-    return any(
-        all(
-            node is helper
-            or node.cluster.network.can_connect(node.hostname, helper.hostname)
-            for node in pair
-        )
-        for helper in helpers
+    return any(all(_are_neighbors(node, helper) for node in pair) for helper in nodes)
+
+
+def _are_neighbors(node: SimulatedNode, other: SimulatedNode) -> bool:
+    """Return whether two nodes are the same, or either can open a link to the other."""
+    can_connect = node.cluster.network.can_connect
+    return (
+        node is other
+        or can_connect(node.hostname, other.hostname)
+        or can_connect(other.hostname, node.hostname)
     )
 
 

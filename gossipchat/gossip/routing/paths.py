@@ -409,7 +409,7 @@ def _forward(
     if routed.origin != hop:
         return [Count("dropped.routed_forged_origin")]
     target = state.members.get(routed.target)
-    if target is None or (state.is_relayed and not is_delivery_check(routed)):
+    if target is None:
         return [Count("dropped.routed_unknown_target")]
     # Anyone can put a member's key in a datagram, and must not be able to make this
     # node send datagrams of their choice elsewhere. Like an indirect ping, a check of

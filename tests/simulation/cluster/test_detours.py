@@ -271,6 +271,28 @@ def test_operation_works_across_a_cut(
     operation(cut(shape, size, with_chat=True, seconds=15))
 
 
+@pytest.mark.parametrize(
+    "operation",
+    # To return, a member must join through a seed, which cannot be behind NAT.
+    [each for each in OPERATIONS if each is not leave_and_return],
+    ids=lambda each: each.__name__,
+)
+def test_operation_works_if_the_only_common_neighbor_is_behind_nat(
+    operation: Callable[[Cut], None],
+) -> None:
+    cluster = SimulatedCluster(seed=0, keys=(KEY,))
+    cluster.kv_config = KvConfig()
+    near, far = (cluster.nodes[name] for name in cluster.start_all(2))
+    cluster.start("laptop", [near.name], site=cluster.add_site("home"))
+    cluster.run(20)
+    cluster.on_effect = answer_query
+
+    cluster.partition([near.name], [far.name])
+    cluster.run(15)
+
+    operation(Cut(cluster, near, far, middle=cluster.nodes["laptop"]))
+
+
 # --- Finding, replacing and ending a detour -------------------------------------------
 
 

@@ -161,14 +161,19 @@ def handle_helper_ack(
     member = state.members.get(request.name)
     if member is None:
         return []
-    has_poor_helper = member.helper is not None and _forwards_only_pings(member.helper)
+    has_poor_helper = member.helper is not None and _is_poor_helper(member.helper)
     if not is_first and not has_poor_helper:
         return []
     return _record_helper(state, member, request.helper, now)
 
 
-def _forwards_only_pings(helper: MemberRecord) -> bool:
-    """Return whether a helper is a Serf agent or is behind NAT."""
+def _is_poor_helper(helper: MemberRecord) -> bool:
+    """
+    Return whether a helper's ack does not prove that it can forward other packets.
+
+    A Serf agent forwards only pings. A member behind NAT forwards only over its links,
+    but can also ping through its relays.
+    """
     return helper.key is None or helper.address.is_relayed
 
 
