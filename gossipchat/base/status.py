@@ -254,9 +254,12 @@ class WarningNotices:
             each.warning.is_outage and id not in previous
             for id, each in self._shown.items()
         )
+        replaced = [each for id, each in previous.items() if id in self._shown]
         if is_replaced:
+            replaced += [each for each in ended if _names_dead_members(each.told)]
             ended = [each for each in ended if not each.warning.is_outage]
-        return lines + self._resolve(ended, status)
+        returns = self._report_returns(replaced, status)
+        return returns + lines + self._resolve(ended, status)
 
     def _announce(
         self,
@@ -276,15 +279,27 @@ class WarningNotices:
         has_settled = status.uptime_s - changed_at >= RESTART_SECONDS
 
         lines = []
-        if told is None:
+        if told is None or (has_settled and _have_some_returned(told, warning, status)):
             lines = [warning.line]
-            told = warning
-        elif has_settled and _have_some_returned(told, warning, status):
-            lines = [f"Partly resolved: {told.summary}.", warning.line]
             told = warning
         self._shown[warning.id] = _Shown(
             warning=warning, told=told, changed_at=changed_at
         )
+        return lines
+
+    def _report_returns(self, replaced: list[_Shown], status: NodeStatus) -> list[str]:
+        """Say which of the lines that new ones replace name members that are back."""
+        continued = [each.told for each in self._shown.values()]
+        missing = {*status.unreachable}
+        for each in self._shown.values():
+            missing.update(each.warning.members)
+        lines = []
+        for _, told, _ in replaced:
+            if told in continued or _is_series(told) or {*told.members} <= missing:
+                continue
+            is_over = missing.isdisjoint(told.members)
+            outcome = "Resolved" if is_over else "Partly resolved"
+            lines.append(f"{outcome}: {told.summary}.")
         return lines
 
     def _resolve(self, ended: list[_Shown], status: NodeStatus) -> list[str]:
@@ -328,6 +343,15 @@ def _is_everyday(warning: StatusWarning) -> bool:
 def _is_absence(warning: StatusWarning) -> bool:
     kinds = (PARTITION, SERVER_UNREACHABLE, MEMBERS_DEAD)
     return bool(warning.members) and any(warning.code == each.code for each in kinds)
+
+
+def _names_dead_members(warning: StatusWarning) -> bool:
+    """
+    Return whether ``unreachable`` shows which of a warning's members have returned.
+
+    Other warnings also name members that have left, and may only have been hidden.
+    """
+    return warning.code in (PARTITION.code, MEMBERS_DEAD.code)
 
 
 def _is_series(warning: StatusWarning) -> bool:

@@ -226,6 +226,34 @@ def test_client_that_only_shows_partitions_is_not_told_of_an_unrelated_death() -
     assert lines == [["Warning: a b."], ["Resolved: a b."], [], []]
 
 
+@pytest.mark.parametrize(
+    "kind", [warnings.MEMBERS_DEAD, warnings.SERVER_UNREACHABLE, warnings.PARTITION]
+)
+@pytest.mark.parametrize(
+    ("missing", "expected"),
+    [
+        ("c", ["Resolved: a b.", "Warning: c."]),
+        ("b c", ["Partly resolved: a b.", "Warning: b c."]),
+        ("a b c", ["Warning: a b c."]),
+    ],
+)
+def test_end_of_a_partition_is_announced_although_another_outage_begins(
+    kind: warnings.WarningKind, missing: str, expected: list[str]
+) -> None:
+    lines = lines_for((0, warnings.PARTITION, "a b"), (60, kind, missing))
+
+    assert lines == [["Warning: a b."], expected]
+
+
+def test_warning_that_a_partition_may_only_hide_is_not_called_resolved() -> None:
+    """A server that has left is not dead, so the status cannot show its return."""
+    lines = lines_for(
+        (0, warnings.SERVER_UNREACHABLE, "hub"), (60, warnings.PARTITION, "a b")
+    )
+
+    assert lines == [["Warning: hub."], ["Warning: a b."]]
+
+
 def test_members_that_return_one_by_one_get_one_line() -> None:
     lines = lines_for(
         (0, warnings.PARTITION, "a b c"),
