@@ -443,6 +443,7 @@ class Webhooks:
         secret = secrets.token_hex(20)
         self._by_hash[sha256(secret.encode()).digest()] = webhook
         try:
+            await self._people.save(bot.id)
             await self._revocations.save(self)
         except StorageError:
             self.discard({webhook.id})  # Nobody will ever know its secret.

@@ -65,6 +65,7 @@ from gossipchat.node.services.durable_log.transfers import TransferManager
 from gossipchat.storage.messages.broadcasts import has_messages_after
 from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.storage import Storage
+from gossipchat.storage.writing.facts import Fact
 from gossipchat.team.identity.handles import validate_handle
 from gossipchat.team.identity.people import People
 
@@ -301,6 +302,10 @@ class ChatStorage:
     def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
         """Run a small change in the database's writer thread."""
         return call_in_worker(self._reactor, self.database.write, change)
+
+    def write_fact(self, fact: Fact) -> Deferred[None]:
+        """Persist a fact. Unlike ``remember``, this reports when it is on disk."""
+        return call_in_worker(self._reactor, self.database.remember, (fact,))
 
     async def flush(self) -> None:
         """Wait for the queued writes, and raise ``StorageError`` if they fail."""

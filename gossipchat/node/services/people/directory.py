@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import HandleTakenError, RateLimitError
 from gossipchat.base.token_bucket import TokenBucket
@@ -20,7 +21,11 @@ from gossipchat.chat.model.presence_types import (
 )
 from gossipchat.member.async_utils import Unsubscribe, Watchers
 from gossipchat.node.services.people.server_names import server_names
-from gossipchat.team.identity.statements import AnnouncedWebhook, ServerProfile
+from gossipchat.team.identity.statements import (
+    AnnouncedWebhook,
+    PersistPeople,
+    ServerProfile,
+)
 from gossipchat.team.person import (
     OWNER,
     AccountId,
@@ -56,6 +61,7 @@ class PeopleService:
         feed: Passes an event to that state machine.
         now: Returns the reactor's time in seconds.
         member_name: Returns the name of the member with a key, even if it has no chat.
+        persist: Writes records to the database, and fires once they are on disk.
 
     Attributes:
         owner: The ID of the person who runs this node.
@@ -69,6 +75,7 @@ class PeopleService:
         feed: Callable[[PeopleEdited | SessionsChanged], None],
         now: Callable[[], float],
         member_name: Callable[[AuthorKey], NodeName | None],
+        persist: Callable[[PersistPeople], Deferred[None]],
     ) -> None:
         self._chat = chat
         self.table = chat.people
@@ -76,6 +83,7 @@ class PeopleService:
         self._feed = feed
         self._now = now
         self._member_name = member_name
+        self._persist = persist
         self._rename_limiters: dict[PersonId, TokenBucket] = {}
         self.owner = chat.people.owner
         self._sessions: dict[PersonId, list[OnlineSession]] = {}
@@ -194,6 +202,15 @@ class PeopleService:
                 " different one"
             )
         return person
+
+    def save(self, id: PersonId) -> Deferred[None]:
+        """
+        Wait until a loaded person's record is on disk, or fail with ``StorageError``.
+
+        Records are otherwise saved in the background. Call this before writing a file
+        that refers to a new person, because the file could outlast them in a crash.
+        """
+        return self._persist(PersistPeople(records=(self.table.records.by_id[id],)))
 
     def rename(
         self, id: PersonId, handle: str | None = None, name: str | None = None

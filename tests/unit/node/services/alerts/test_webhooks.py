@@ -164,6 +164,20 @@ def test_webhook_that_cannot_be_saved_is_not_added() -> None:
     assert listed(node) == ()
 
 
+def test_webhook_is_neither_confirmed_nor_saved_before_its_bot_is_on_disk() -> None:
+    """After a crash, the webhook would refuse every alert for lack of its bot."""
+    node = FakeNode()
+    node.member.frontends["web"] = WEB_URL
+    node.database.is_stalled = True
+
+    request = AddWebhook(destination=OPS, nick="alerts")
+    results = outcome(node.host_requests.ask(node.key, request))
+    node.restart()
+
+    assert results == []
+    assert listed(node) == ()
+
+
 def test_repeated_removal_fails_until_the_first_one_has_been_saved() -> None:
     node = FakeNode()
     webhook = add(node)
