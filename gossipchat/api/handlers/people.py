@@ -327,6 +327,8 @@ async def irc_settings(
     if not request.new_password:
         return describe_irc_settings(node, person)
     node.open_irc_port()
+    if request.nick is not None:
+        await node.people.save(person.id)  # This request may have created the bot.
     password = await node.accounts.create_irc_password(
         person.id, request.label, creator=caller.session
     )

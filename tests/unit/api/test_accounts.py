@@ -65,6 +65,19 @@ def test_only_the_local_socket_can_get_a_password_for_a_bot() -> None:
     assert InMemoryClient(node).call("irc_settings", nick="cron")["nick"] == "cron"
 
 
+def test_password_is_neither_given_nor_saved_before_its_bot_is_on_disk() -> None:
+    """After a crash, the password would be refused for lack of its bot."""
+    node, _ = node_with_accounts()
+    owner = InMemoryClient(node)
+    node.database.is_stalled = True
+
+    responses = owner.request(1, "irc_settings", nick="cron", new_password=True)
+    node.restart()
+
+    assert responses == []
+    assert node.accounts.sessions() == []
+
+
 def test_irc_password_is_created_on_request_and_another_account_cannot_revoke_it() -> (
     None
 ):
