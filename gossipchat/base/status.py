@@ -1,6 +1,6 @@
 """A node's status, as both the library and the client API report it."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import filterfalse
 from typing import NamedTuple
 
@@ -237,25 +237,17 @@ class WarningNotices:
         self._started_ms = status.started_ms
         previous = {} if has_restarted else self._shown
         listed = list(status.warnings if shown is None else shown)
-        listed += [
-            warning
-            for warning in status.warnings
-            if warning not in listed
-            and any(_covers(each.told, warning) for each in previous.values())
-        ]
+        continuations = _continuations(previous.values(), status)
+        listed += [warning for warning in continuations if warning not in listed]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
         self._shown = {}
         lines = []
         for warning in filterfalse(_is_everyday, listed):
             lines += self._announce(warning, status, previous.get(warning.id), ended)
-        # An outage's warning also ends when another one takes its place.
-        is_replaced = any(
-            each.warning.is_outage and id not in previous
-            for id, each in self._shown.items()
-        )
         replaced = [each for id, each in previous.items() if id in self._shown]
-        if is_replaced:
+        # An outage's warning also ends when another one takes its place.
+        if self._has_new_outage(previous):
             replaced += [each for each in ended if _names_dead_members(each.told)]
             ended = [each for each in ended if not each.warning.is_outage]
         returns = self._report_returns(replaced, status)
@@ -287,6 +279,12 @@ class WarningNotices:
         )
         return lines
 
+    def _has_new_outage(self, previous: dict[str, _Shown]) -> bool:
+        return any(
+            each.warning.is_outage and id not in previous
+            for id, each in self._shown.items()
+        )
+
     def _report_returns(self, replaced: list[_Shown], status: NodeStatus) -> list[str]:
         """Say which of the lines that new ones replace name members that are back."""
         continued = [each.told for each in self._shown.values()]
@@ -312,6 +310,17 @@ class WarningNotices:
             # A node that has slept, or reconnected, no longer claims to know why.
             if not (warning.members and {*warning.members} <= {*status.unreachable})
         ]
+
+
+def _continuations(
+    previous: Collection[_Shown], status: NodeStatus
+) -> list[StatusWarning]:
+    """Return the warnings that continue an outage of which the reader has been told."""
+    return [
+        warning
+        for warning in status.warnings
+        if any(_covers(each.told, warning) for each in previous)
+    ]
 
 
 def _already_told(
