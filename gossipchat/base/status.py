@@ -237,8 +237,9 @@ class WarningNotices:
         self._started_ms = status.started_ms
         previous = {} if has_restarted else self._shown
         listed = list(status.warnings if shown is None else shown)
+        listed_ids = {each.id for each in listed}
         continuations = _continuations(previous.values(), status)
-        listed += [warning for warning in continuations if warning not in listed]
+        listed += [each for each in continuations if each.id not in listed_ids]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
         self._shown = {}
@@ -315,11 +316,17 @@ class WarningNotices:
 def _continuations(
     previous: Collection[_Shown], status: NodeStatus
 ) -> list[StatusWarning]:
-    """Return the warnings that continue an outage of which the reader has been told."""
+    """Return the warnings about any member whose absence the reader was told of."""
+    absent = {
+        name
+        for each in previous
+        if _is_absence(each.told)
+        for name in each.told.members
+    }
     return [
         warning
         for warning in status.warnings
-        if any(_covers(each.told, warning) for each in previous)
+        if _is_absence(warning) and not absent.isdisjoint(warning.members)
     ]
 
 

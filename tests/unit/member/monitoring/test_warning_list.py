@@ -214,6 +214,39 @@ def test_end_of_a_partition_is_announced_although_some_members_stay_away(
     ]
 
 
+def test_client_that_only_shows_partitions_follows_one_that_joins_another_outage() -> (
+    None
+):
+    """One warning names both the member that stays away and one that died otherwise."""
+    lines = lines_for(
+        (0, warnings.PARTITION, "a b"),
+        (60, warnings.MEMBERS_DEAD, "b c"),
+        (90, None, ""),
+        only=warnings.PARTITION,
+    )
+
+    assert lines == [
+        ["Warning: a b."],
+        ["Partly resolved: a b.", "Warning: b c."],
+        ["Resolved: b c."],
+    ]
+
+
+def test_warning_is_not_repeated_to_a_client_that_leaves_out_some_members() -> None:
+    """The plain terminal leaves out those whose death has had a line of its own."""
+    harness = Harness()
+    members = (NodeName("a"), NodeName("b"))
+    harness.problems.append(warnings.MEMBERS_DEAD.problem("", members=members))
+    both_dead = replace(harness.status(started_ms=0), unreachable=members)
+    only_b = replace(both_dead.warnings[0], members=members[1:])
+    a_is_back = replace(both_dead, warnings=(only_b,), unreachable=only_b.members)
+    notices = WarningNotices()
+    assert notices.update(both_dead)
+    assert notices.update(a_is_back) == []
+
+    assert notices.update(both_dead, [only_b]) == []
+
+
 def test_client_that_only_shows_partitions_is_not_told_of_an_unrelated_death() -> None:
     lines = lines_for(
         (0, warnings.PARTITION, "a b"),
