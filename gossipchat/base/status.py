@@ -18,6 +18,7 @@ from gossipchat.base.warnings import (
     WENT_OFFLINE,
 )
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
+from gossipchat.base.wording import say_that
 
 
 class StorageStatus(Result, frozen=True, kw_only=True):
@@ -212,11 +213,22 @@ class _Shown(NamedTuple):
     """The node's uptime when the warning's members last changed."""
 
 
+class _Lingering(NamedTuple):
+    """An outage whose warning has ended while some of its members are still dead."""
+
+    told: StatusWarning
+    missing: frozenset[NodeName]
+    """The members that have not returned since."""
+    changed_at: float | None
+    """The node's uptime at the latest return, or None if the reader has been told."""
+
+
 class WarningNotices:
     """Tell a client that can only append when each warning begins and ends."""
 
     def __init__(self) -> None:
         self._shown: dict[str, _Shown] = {}
+        self._lingering: list[_Lingering] = []
         self._started_ms = 0
 
     def update(
@@ -232,10 +244,12 @@ class WarningNotices:
         """
         if status.is_leaving:
             return []  # The node no longer looks, which does not mean that all is well.
-        # A node that has restarted needs time to find its problems again.
-        has_restarted = status.started_ms != self._started_ms
-        self._started_ms = status.started_ms
-        previous = {} if has_restarted else self._shown
+        if status.started_ms != self._started_ms:
+            # A node that has restarted needs time to find its problems again.
+            self._started_ms = status.started_ms
+            self._shown = {}
+            self._lingering = []
+        previous = self._shown
         listed = list(status.warnings if shown is None else shown)
         listed_ids = {each.id for each in listed}
         continuations = _continuations(previous.values(), status)
@@ -251,7 +265,8 @@ class WarningNotices:
         if self._has_new_outage(previous):
             replaced += [each for each in ended if _names_dead_members(each.told)]
             ended = [each for each in ended if not each.warning.is_outage]
-        returns = self._report_returns(replaced, status)
+        returns = self._follow_lingering(status)
+        returns += self._report_returns(replaced, status)
         return returns + lines + self._resolve(ended, status)
 
     def _announce(
@@ -268,11 +283,10 @@ class WarningNotices:
         changed_at = status.uptime_s
         if before is not None and before.warning.members == warning.members:
             changed_at = before.changed_at
-        # Members return one by one, so only those that stay away are worth a line.
-        has_settled = status.uptime_s - changed_at >= RESTART_SECONDS
+        is_settled = has_settled(changed_at, status)
 
         lines = []
-        if told is None or (has_settled and _have_some_returned(told, warning, status)):
+        if told is None or (is_settled and _have_some_returned(told, warning, status)):
             lines = [warning.line]
             told = warning
         self._shown[warning.id] = _Shown(
@@ -304,13 +318,66 @@ class WarningNotices:
     def _resolve(self, ended: list[_Shown], status: NodeStatus) -> list[str]:
         """Return the lines for the warnings that have ended and are not continued."""
         continued = [each.told for each in self._shown.values()]
-        return [
-            f"Resolved: {told.summary}."
-            for warning, told, _ in ended
-            if told not in continued
-            # A node that has slept, or reconnected, no longer claims to know why.
-            if not (warning.members and {*warning.members} <= {*status.unreachable})
-        ]
+        lines = []
+        for warning, told, _ in ended:
+            if told in continued:
+                continue
+            missing = frozenset(warning.members).intersection(status.unreachable)
+            if missing and _names_missing_members(warning):
+                # The node does not warn of one laptop, and after a sleep, it no longer
+                # claims to know why members are gone. The reader still expects an end.
+                changed_at = None if missing >= {*told.members} else status.uptime_s
+                self._lingering.append(
+                    _Lingering(told=told, missing=missing, changed_at=changed_at)
+                )
+            # Any other warning also ends when the members that it is about die.
+            elif not (missing and missing.issuperset(warning.members)):
+                lines.append(f"Resolved: {told.summary}.")
+        return lines
+
+    def _follow_lingering(self, status: NodeStatus) -> list[str]:
+        """Return the lines about members that return after their warning has ended."""
+        named = {
+            name
+            for each in self._shown.values()
+            if _names_missing_members(each.warning)
+            for name in each.warning.members
+        }
+        lines = []
+        lingering = []
+        for told, missed, changed_at in self._lingering:
+            missing = missed.intersection(status.unreachable)
+            if missing != missed:
+                changed_at = status.uptime_s
+            if not missing:
+                lines.append(f"Resolved: {told.summary}.")
+            elif missing <= named:
+                # A later warning has taken over, and its line says who is missing.
+                if changed_at is not None:
+                    lines.append(f"Partly resolved: {told.summary}.")
+            else:
+                if changed_at is not None and has_settled(changed_at, status):
+                    who = say_that(sorted(missing), "still offline")
+                    lines.append(f"Partly resolved: {told.summary}. {who}.")
+                    changed_at = None
+                lingering.append(
+                    _Lingering(told=told, missing=missing, changed_at=changed_at)
+                )
+        self._lingering = lingering
+        return lines
+
+
+def has_settled(changed_at: float, status: NodeStatus) -> bool:
+    """
+    Return whether a list of missing members is worth a line.
+
+    Members return one by one, so a client mentions only those that stay away.
+
+    Args:
+        changed_at: The node's uptime in seconds when the list last changed.
+        status: The node's current status.
+    """
+    return status.uptime_s - changed_at >= RESTART_SECONDS
 
 
 def _continuations(
@@ -359,6 +426,10 @@ def _is_everyday(warning: StatusWarning) -> bool:
 def _is_absence(warning: StatusWarning) -> bool:
     kinds = (PARTITION, SERVER_UNREACHABLE, MEMBERS_DEAD)
     return bool(warning.members) and any(warning.code == each.code for each in kinds)
+
+
+def _names_missing_members(warning: StatusWarning) -> bool:
+    return _is_absence(warning) or warning.code == WENT_OFFLINE.code
 
 
 def _names_dead_members(warning: StatusWarning) -> bool:

@@ -766,31 +766,82 @@ def test_brief_drops_get_a_line_although_a_laptop_stays_closed_and_so_does_a_lon
     assert lines == [f"Warning: {PARTITIONED}, on and off", f"Warning: {PARTITIONED}"]
 
 
+def follow_notices(node: TeamNode) -> list[str]:
+    """Return a list that gets the first sentence of each line that a client prints."""
+    notices = WarningNotices()
+    lines: list[str] = []
+
+    def get_status() -> Deferred[NodeStatus]:
+        status = result_of(node.member.status())
+        return succeed(replace(status, uptime_s=node.clock.seconds()))
+
+    def record(status: NodeStatus) -> None:
+        lines.extend(each.partition(".")[0] for each in notices.update(status))
+
+    StatusWatch(node.clock, get_status).add(record, lambda seen: seen)
+    return lines
+
+
 def test_watcher_of_the_status_learns_that_only_the_server_is_still_missing(
     team: InlineTeam,
 ) -> None:
     """Nothing changes after Anna's return, so the node has to repeat its status."""
     anna, bert, hub, monitor = team.nodes.values()
     bert.member.answering.add(hub.name)
-    notices = WarningNotices()
-    lines: list[str] = []
-
-    def get_status() -> Deferred[NodeStatus]:
-        status = result_of(bert.member.status())
-        return succeed(replace(status, uptime_s=bert.clock.seconds()))
-
-    watch = StatusWatch(bert.clock, get_status)
-    watch.add(lambda status: lines.extend(notices.update(status)), lambda seen: seen)
+    lines = follow_notices(bert)
 
     lose(bert, anna, monitor, at=1)
     bert.clock.pump(30 * [1])
     return_at(bert, anna, at=1 + bert.clock.seconds())
     bert.clock.pump(30 * [1])
 
-    assert [each.partition(".")[0] for each in lines] == [
+    assert lines == [
         f"Warning: {PARTITIONED}",
         f"Partly resolved: {PARTITIONED}",
         f"Warning: {LOST[0]}",
+    ]
+
+
+def test_partition_is_not_called_resolved_while_one_of_its_laptops_stays_offline(
+    team: InlineTeam,
+) -> None:
+    """The node has no warning about a single laptop, so its list becomes empty."""
+    anna, bert, hub, monitor = team.nodes.values()
+    bert.member.answering.add(hub.name)
+    lines = follow_notices(bert)
+
+    lose(bert, anna, monitor, at=1)
+    bert.clock.pump(30 * [1])
+    return_at(bert, monitor, at=1 + bert.clock.seconds())
+    bert.clock.pump(30 * [1])
+    assert lines == [f"Warning: {PARTITIONED}", f"Partly resolved: {PARTITIONED}"]
+
+    return_at(bert, anna, at=1 + bert.clock.seconds())
+    bert.clock.pump(2 * [1])
+    assert lines[2:] == [f"Resolved: {PARTITIONED}"]
+
+
+@pytest.mark.parametrize("has_crashed", [False, True])
+def test_loss_of_two_servers_is_not_called_resolved_when_only_one_returns(
+    team: InlineTeam, has_crashed: bool
+) -> None:
+    """The node's list is empty for a while, in case the other server follows."""
+    _, bert, hub, monitor = team.nodes.values()
+    lines = follow_notices(bert)
+
+    lose(bert, hub, monitor, at=1, crash_confirmed=has_crashed)
+    bert.clock.pump(30 * [1])
+    return_at(bert, hub, at=1 + bert.clock.seconds())
+    bert.clock.pump(30 * [1])
+    return_at(bert, monitor, at=1 + bert.clock.seconds())
+    bert.clock.pump(30 * [1])
+
+    both = lines[0].removeprefix("Warning: ")
+    assert both.endswith("monitor are unreachable")
+    assert lines[1:] == [
+        f"Partly resolved: {both}",
+        f"Warning: {LOST[0]}",
+        f"Resolved: {LOST[0]}",
     ]
 
 

@@ -299,6 +299,57 @@ def test_members_that_return_one_by_one_get_one_line() -> None:
     assert lines == [["Warning: a b c."], [], [], [], ["Resolved: a b c."]]
 
 
+OUTAGES = [
+    warnings.PARTITION,
+    warnings.SERVER_UNREACHABLE,
+    warnings.MEMBERS_DEAD,
+    warnings.WENT_OFFLINE,
+]
+
+
+@pytest.mark.parametrize("kind", OUTAGES, ids=lambda kind: kind.code)
+@pytest.mark.parametrize(
+    ("missing", "expected"),
+    [
+        ([""], ["Resolved: a b."]),
+        (["b", ""], ["Resolved: a b."]),
+        (["a b", "a b", "a b"], []),
+        (["a b", "a b", "a b", ""], ["Resolved: a b."]),
+        (["b", "b", "b", "b", "b"], ["Partly resolved: a b. b is still offline."]),
+        (
+            ["b", "b", "b", "a"],
+            ["Partly resolved: a b. b is still offline.", "Resolved: a b."],
+        ),
+    ],
+)
+def test_outage_that_outlasts_its_warning_ends_when_its_members_have_returned(
+    kind: WarningKind, missing: list[str], expected: list[str]
+) -> None:
+    """The statuses after the warning's end are five seconds apart."""
+    later = [(60 + 5 * step, None, names) for step, names in enumerate(missing)]
+
+    first, *rest = lines_for((0, kind, "a b"), *later)
+
+    assert len(first) == 1
+    assert [line for lines in rest for line in lines] == expected
+
+
+def test_outage_that_a_later_warning_takes_over_is_resolved_only_once() -> None:
+    lines = lines_for(
+        (0, warnings.PARTITION, "a b"),
+        (60, None, "b"),
+        (67, warnings.SERVER_UNREACHABLE, "b"),
+        (90, None, ""),
+    )
+
+    assert lines == [
+        ["Warning: a b."],
+        [],
+        ["Partly resolved: a b.", "Warning: b."],
+        ["Resolved: b."],
+    ]
+
+
 @pytest.mark.parametrize(
     ("suspects", "seconds", "is_printed"), [(0, 1, True), (1, 1, False), (1, 11, True)]
 )
