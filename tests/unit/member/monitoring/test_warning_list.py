@@ -184,8 +184,7 @@ def lines_for(
             harness.problems.append(problem)
         status = harness.status(started_ms=0)
         status = replace(status, uptime_s=uptime, unreachable=members)
-        shown = None if only in (None, kind) else []
-        lines.append(notices.update(status, shown))
+        lines.append(notices.update(status, None if only in (None, kind) else []))
     return lines
 
 
