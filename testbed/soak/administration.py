@@ -24,6 +24,10 @@ OPEN_ROOM_COUNT = 3
 MEAN_INTERVAL = 4.0
 """Average seconds between attempts to make a change."""
 
+REASONS_FOR_A_NEW_CODE = ("code has expired", "is not in the inviter's team")
+"""A user who is told one of these asks for a new code. The inviter's clock may have
+jumped forward, or the code may lead only to members that have been removed."""
+
 Change = Callable[[], None]
 
 
@@ -156,10 +160,11 @@ class Administration:
             if client.request(schema.StatusRequest()).team is not None:
                 return
             try:
-                list(client.stream(schema.AcceptRequest(code=code)))
+                for progress in client.stream(schema.AcceptRequest(code=code)):
+                    if "is not in the inviter's team" in progress.text:
+                        raise RefusedError(progress.text)
             except GossipChatError as exc:
-                if "code has expired" in str(exc):
-                    # The inviter's own clock has jumped forward.
+                if any(reason in str(exc) for reason in REASONS_FOR_A_NEW_CODE):
                     code = insist(inviter, f"invite {name} again", invite)
                 raise
 

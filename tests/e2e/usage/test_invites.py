@@ -209,3 +209,35 @@ def test_device_behind_a_proxy_waits_for_an_inviter_behind_nat(
     desktop.say("from the office")
     internet.wait_for_texts([hub, anna, desktop], "from the office")
     assert hub.history()[0]["nick"] == "anna"
+
+
+def test_code_that_leads_only_to_a_removed_member_asks_for_a_new_one(
+    internet: NatLab,
+) -> None:
+    """The inviter is behind NAT, and only carl was online when it created the code."""
+    hub = found_team(internet, "hub")
+    carl = invite(hub, "carl")
+    internet.place("anna", internet.add_router("home"))
+    anna = invite(hub, "anna")
+    internet.wait_for_all_alive([hub, carl, anna])
+    hub.stop()
+    internet.wait_for(lambda: set(anna.names("alive")) == {"anna", "carl"})
+    code = anna.request("invite", device=True, out_of_date=True)["code"]
+    hub.start()
+    internet.wait_for_all_alive([hub, carl, anna])
+    hub.request("remove", user="carl", out_of_date=True)
+    internet.wait_for(
+        lambda: "device_removed" in [each["code"] for each in carl.status()["warnings"]]
+    )
+
+    desktop = start_alone(internet, "desktop")
+    with desktop.connect() as client:
+        progress = client.stream("accept", code=code)
+        delay = next(row for row in progress if row["stage"] == "waiting")
+
+    assert delay["text"] == (
+        f"The computer at {internet.host_of('carl')}:7946 is not in the inviter's team."
+        " Ask for a new code."
+    )
+    desktop.accept(anna.request("invite", device=True)["code"])
+    internet.wait_for_all_alive([hub, anna, desktop])

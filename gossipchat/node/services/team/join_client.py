@@ -249,17 +249,18 @@ class JoinClient(Struct):
 
     def _explain(self) -> str:
         """Say why the latest round has failed, and what the user can do about it."""
-        deliveries = [
-            error.delivery
-            for error in self._errors.values()
+        deliveries = {
+            address: error.delivery
+            for address, error in self._errors.items()
             if isinstance(error, _UndeliveredError)
-        ]
-        if InviteDelivery.OFFLINE in deliveries:
+        }
+        if InviteDelivery.OFFLINE in deliveries.values():
             return INVITER_OFFLINE
-        if InviteDelivery.BUSY in deliveries:
+        if InviteDelivery.BUSY in deliveries.values():
             return BUSY
-        if len(deliveries) == len(self._errors):
-            return WRONG_TEAM.format(addresses=_list(self._errors))
+        # An inviter's private address is silent for everyone on another network.
+        if deliveries.keys() >= set(_public(self._errors) or self._errors):
+            return WRONG_TEAM.format(addresses=_list(deliveries))
         for address, error in self._errors.items():
             if self.net.proxy is not None and self.net.proxy.applies_to(address):
                 return PROXY_FAILED.format(error=str(error).rstrip("."))
@@ -275,10 +276,13 @@ def explain_unreachable(theirs: Sequence[Address], ours: Sequence[Address]) -> s
             return NO_COMMON_IP_VERSION.format(
                 theirs=_ip_version(theirs[0]), ours=_ip_version(ours[0])
             )
-    public = [each for each in theirs if not (each.is_private or each.is_loopback)]
-    if public:
+    if public := _public(theirs):
         return PUBLIC_ADDRESSES.format(addresses=_list(public))
     return PRIVATE_ADDRESSES.format(addresses=_list(theirs))
+
+
+def _public(addresses: Iterable[Address]) -> list[Address]:
+    return [each for each in addresses if not (each.is_private or each.is_loopback)]
 
 
 def _ip_version(address: Address) -> int:

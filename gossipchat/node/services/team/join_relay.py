@@ -100,7 +100,11 @@ class JoinRelay:
             return InviteReply(delivery=InviteDelivery.BUSY)
         if query.inviter == fingerprint_of(self._member.key):
             return await self._answer(query)
-        for device in team_of(self._member.peer).roster.devices:
+        team = team_of(self._member.peer)
+        if team.is_removed:
+            # We will never reach the inviter, so the joiner must not wait for that.
+            return InviteReply(delivery=InviteDelivery.UNKNOWN_INVITER)
+        for device in team.roster.devices:
             if fingerprint_of(device) == query.inviter:
                 return await self._forward(device, query)
         return InviteReply(delivery=InviteDelivery.UNKNOWN_INVITER)
