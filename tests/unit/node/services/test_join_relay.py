@@ -57,12 +57,13 @@ class Relay:
         self.counters: Counter[str] = Counter()
         self.sent: list[Any] = []
         self.error: Exception | None = None
+        self.team_machine = SimpleNamespace(roster=self.team.roster, is_removed=False)
         links = SimpleNamespace(send_if_room=lambda _, frame: self.sent.append(frame))
         member: Any = SimpleNamespace(
             key=self.team.device("anna"),
             peer=SimpleNamespace(
                 routing=SimpleNamespace(link_to={self.bert: 1}.get),
-                machines={TEAM: self.team},
+                machines={TEAM: self.team_machine},
             ),
             transport=SimpleNamespace(
                 reactor=self.clock,
@@ -93,6 +94,13 @@ def test_request_is_not_forwarded_to_a_stranger_or_twice_without_a_link() -> Non
     assert anna.delivery_of(for_stranger) is InviteDelivery.UNKNOWN_INVITER
     assert anna.delivery_of(forwarded) is InviteDelivery.OFFLINE
     assert anna.sent == []
+
+
+def test_removed_member_does_not_claim_that_the_inviter_is_offline() -> None:
+    anna = Relay()
+    anna.team_machine.is_removed = True
+
+    assert anna.delivery_of(anna.query_for("cleo")) is InviteDelivery.UNKNOWN_INVITER
 
 
 def test_reply_from_another_peer_or_after_the_timeout_is_ignored() -> None:
