@@ -323,7 +323,7 @@ class FakeMember(InlineMember):
             return fail(RefusedError("no seed responded"))
         return succeed(responding)
 
-    def leave(self) -> Deferred[None]:
+    def leave(self, would_lose_writes: object = None) -> Deferred[None]:
         self._node.has_left = True
         return succeed(None)
 

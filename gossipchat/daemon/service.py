@@ -529,6 +529,7 @@ class MemberService(Service):
         self._checks.stop()
         if self._has_started:
             self._process.release_parent(self._startup_warnings)
+            self.member.drain()
             await self._finish_writing()
             await self.member.leave()
         # Start no more event handlers. Do not wait for a running one either, because it

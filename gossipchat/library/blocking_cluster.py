@@ -122,13 +122,12 @@ class Cluster(ThreadedCluster):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
 
-        The others take over this member's keys at once. It then waits briefly for them
-        to store its broadcasts and writes; call ``flush`` first, here or on the
-        key-value store, to be sure that they have.
+        The others take over this member's keys at once. Within its ``grace``, it then
+        waits for its running requests, and for the others to store its broadcasts and
+        writes. Call ``flush`` first, here or on the key-value store, to wait longer.
 
-        This takes at most five seconds, after up to four for broadcasts that are not on
-        disk yet. It continues if the caller is canceled, and calling it again waits for
-        the same shutdown.
+        The shutdown takes up to two seconds more. It continues if the caller is
+        canceled, and calling this again waits for the same shutdown.
 
         Raises:
             WriteLostError: The member has left, and no other member has its latest

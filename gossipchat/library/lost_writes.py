@@ -1,14 +1,20 @@
-"""Decide whether a member without a data directory has lost writes by stopping."""
+"""Keep a member without a data directory from losing writes by stopping."""
 
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.base.errors import WriteLostError
+from gossipchat.base.errors import RefusedError, WriteLostError
+from gossipchat.base.types import Address
 from gossipchat.gossip.membership.events import Joined, Member, MemberForgotten, Status
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
 from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.member.running import RunningMember
 
 log = Logger()
+
+REJOIN_INTERVAL = 0.25
+"""Seconds between a leaving member's attempts to find a neighbor for its writes. The
+usual attempts are up to four seconds apart, which is half of the default ``grace``."""
 
 
 class LossCheck:
@@ -21,12 +27,30 @@ class LossCheck:
 
     def __init__(self, member: RunningMember) -> None:
         self._member = member
-        self._has_used_seed = False
-        """Whether it has joined through an address, such as one given to ``join``."""
+        self._joined_through: Address | None = None
+        """The address of its latest join, such as one that was given to ``join``."""
         self._has_met_others = False
         self._has_dropped_survivor = False
         """Whether a member that may return has been dropped from the member list."""
         member.observers.add(self._handle_event)
+
+    def would_lose_writes(self) -> bool:
+        """Return whether only the member has writes that are meant to outlive it."""
+        if not self._member.has_unconfirmed_writes:
+            return False
+        return self._has_seed() and not self._is_last_of_cluster()
+
+    async def keep_rejoining(self) -> None:
+        """Try the seeds while the writes lack a neighbor, until this is canceled."""
+        member = self._member
+        while True:
+            if self.would_lose_writes() and not member.kv.machine.neighbors():
+                for host, port in member.settings.seeds:
+                    joining = member.join_any([str(Address(host, port))])
+                    joining.addErrback(lambda failure: failure.trap(RefusedError))
+                if self._joined_through is not None:
+                    member.joining.seeds.join(self._joined_through)
+            await deferLater(member.reactor, REJOIN_INTERVAL)
 
     def check(self) -> WriteLostError | None:
         """Log any lost writes, and return the error if the program must hear of it."""
@@ -39,7 +63,7 @@ class LossCheck:
             f" {member.kv.describe_delay()}. Call the store's flush() to wait for that,"
             " or pass data= to keep them on disk"
         )
-        if not self._has_seed() or self._is_last_of_cluster():
+        if not self.would_lose_writes():
             log.warn("{message}", message=message)
             return None
         log.error("{message}", message=message)
@@ -48,7 +72,7 @@ class LossCheck:
     def _has_seed(self) -> bool:
         is_discovered = self._member.settings.discover and self._has_met_others
         has_other_seeds = self._member.joining.has_other_seeds
-        return bool(has_other_seeds or self._has_used_seed or is_discovered)
+        return bool(has_other_seeds or self._joined_through or is_discovered)
 
     def _is_last_of_cluster(self) -> bool:
         if self._has_dropped_survivor or not self._has_met_others:
@@ -65,7 +89,7 @@ class LossCheck:
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, Joined):
-            self._has_used_seed = True
+            self._joined_through = event.address
         elif isinstance(event, MembersChanged):
             self._has_met_others |= self._member.joining.has_live_peers()
             for change in event.changes:

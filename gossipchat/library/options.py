@@ -31,6 +31,7 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
     overrides: dict[str, dict[str, Any]]
     open: bool
     replay: bool
+    grace: float
 
     def __repr__(self) -> str:
         """Leave out the fields, because the keys are secret."""
@@ -49,6 +50,7 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
             keyring=None if self.keyring_file is None else Path(self.keyring_file),
             open=self.open,
             replay=self.replay,
+            grace=self.grace,
             discover=self.discover,
             label=self.label,
             profile=self.profile,

@@ -14,9 +14,12 @@ from gossipchat import (
     Cluster,
     ClusterService,
     GossipChatError,
+    IncomingQuery,
+    RequestLostError,
     Status,
     TwistedCluster,
     TwistedKeyValueStore,
+    UsageError,
     WriteLostError,
 )
 from tests.integration.support import IntegrationTestCase, wait_until
@@ -41,7 +44,7 @@ def test_error_derives_only_from_the_base_class() -> None:
 
 @both_modes
 def test_leave_completes_and_raises_once(down: list[str]) -> None:
-    with Cluster(seeds=down) as cluster:
+    with Cluster(seeds=down, grace=0.1) as cluster:
         cluster.kv(stale=True).put("key", b"value")
 
         with pytest.raises(WriteLostError, match=r"has not joined.*flush\(\)"):
@@ -54,7 +57,7 @@ def test_leave_completes_and_raises_once(down: list[str]) -> None:
 @both_modes
 def test_block_that_ends_in_success_raises(down: list[str], status: int | None) -> None:
     def job() -> None:
-        with Cluster(seeds=down) as cluster:
+        with Cluster(seeds=down, grace=0.1) as cluster:
             cluster.kv(stale=True).put("key", b"value")
             if status is not None:
                 sys.exit(status)
@@ -68,7 +71,7 @@ def test_block_that_fails_keeps_its_exception_and_logs_the_loss(
     down: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     def job() -> None:
-        with Cluster(seeds=down) as cluster:
+        with Cluster(seeds=down, grace=0.1) as cluster:
             cluster.kv(stale=True).put("key", b"value")
             raise KeyError
 
@@ -82,7 +85,7 @@ def test_block_that_fails_keeps_its_exception_and_logs_the_loss(
 @both_modes
 def test_async_block_raises(down: list[str]) -> None:
     async def job() -> None:
-        async with AsyncCluster(seeds=down) as cluster:
+        async with AsyncCluster(seeds=down, grace=0.1) as cluster:
             store = await cluster.kv(stale=True)
             await store.put("key", b"value")
 
@@ -94,7 +97,7 @@ def test_async_block_raises(down: list[str]) -> None:
 def test_values_that_would_not_outlive_the_member_do_not_count(
     down: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
-    with Cluster(seeds=down) as cluster:
+    with Cluster(seeds=down, grace=0.1) as cluster:
         store = cluster.kv(stale=True)
         store.put("owned", b"", owned=True)
         store.put("released", b"", owned=True)
@@ -121,7 +124,7 @@ def test_abort_and_a_member_without_a_seed_raise_nothing(
 class SeedGoesTests(IntegrationTestCase):
     async def start_job(self, **seed_options: Any) -> TwistedKeyValueStore:
         self.seed = await self.start_member("seed", **seed_options)
-        self.job = await self.start_member("job", self.seed)
+        self.job = await self.start_member("job", self.seed, grace=0.1)
         return await self.job.kv()
 
     async def wait_until_seed_is(self, status: Status) -> None:
@@ -163,7 +166,7 @@ class SeedGoesTests(IntegrationTestCase):
     async def test_address_given_to_join_counts_as_a_seed(self) -> None:
         self.seed = await self.start_member("seed")
         with self.assertRaises(WriteLostError):
-            async with TwistedCluster(name="job") as self.job:
+            async with TwistedCluster(name="job", grace=0.1) as self.job:
                 await self.job.join(str(self.seed.address))
                 store = await self.job.kv()
                 await self.seed.abort()
@@ -174,7 +177,7 @@ class SeedGoesTests(IntegrationTestCase):
         seed = await self.start_member("seed")
         seeds = [str(seed.address)]
         await seed.abort()
-        service = ClusterService(TwistedCluster(seeds=seeds))
+        service = ClusterService(TwistedCluster(seeds=seeds, grace=0.1))
         service.startService()
         store = await service.cluster.kv(stale=True)
         await store.put("key", b"value")
@@ -183,3 +186,81 @@ class SeedGoesTests(IntegrationTestCase):
         await service.cluster.leave()
 
         self.assertIsNone(await service.cluster.gone())
+
+
+class GraceTests(IntegrationTestCase):
+    """The grace is longer than the tests' timeout, so none of them waits it out."""
+
+    async def test_write_reaches_a_seed_that_returns_during_the_leave(self) -> None:
+        data = self.make_directory()
+        seed = await self.start_member("seed", data=data)
+        job = await self.start_member("job", seed, grace=600)
+        store = await job.kv()
+        await seed.leave()
+        await store.put("key", b"value")
+
+        leaving = job.leave()
+        seed = await self.start_member("seed", data=data, listen=str(seed.address))
+        await leaving
+
+        self.assertEqual((await seed.kv(stale=True)).get("key"), b"value")
+
+    async def test_write_reaches_a_returning_member_that_was_given_to_join(
+        self,
+    ) -> None:
+        seed = await self.start_member("seed", data=self.make_directory())
+        job = await self.start_member("job", grace=600)
+        await job.join(str(seed.address))
+        store = await job.kv()
+        await seed.leave()
+        await store.put("key", b"value")
+
+        leaving = job.leave()
+        seed = await self.start_member("replacement", listen=str(seed.address))
+        await leaving
+
+        self.assertEqual((await seed.kv(stale=True)).get("key"), b"value")
+
+    async def test_member_with_a_disk_stops_waiting_when_its_neighbor_dies(
+        self,
+    ) -> None:
+        seed = await self.start_member("seed")
+        job = await self.start_member(
+            "job", seed, data=self.make_directory(), grace=600
+        )
+        store = await job.kv()
+        await seed.abort()
+        await store.put("key", b"value")
+
+        await job.leave()
+
+    async def test_handler_that_is_running_at_the_leave_can_save_its_work(self) -> None:
+        seed = await self.start_member("seed")
+        worker = await self.start_member("worker", seed, grace=600)
+        store = await worker.kv()
+        leaving = []
+
+        async def work(query: IncomingQuery) -> None:
+            leaving.append(worker.leave())
+            await wait_until(lambda: seed.members()[1].status is Status.LEFT)
+            await store.put("key", b"value")
+
+        worker.answer("work", work)
+        await seed.request("work", member="worker")
+        await leaving[0]
+
+        self.assertEqual((await seed.kv()).get("key"), b"value")
+
+    async def test_handler_that_hangs_does_not_outlast_the_grace(self) -> None:
+        seed = await self.start_member("seed")
+        worker = await self.start_member("worker", seed, grace=0.1)
+        worker.answer("work", lambda query: worker.leave())
+
+        with self.assertRaises(RequestLostError):
+            await seed.request("work", member="worker", timeout=600)
+
+
+@pytest.mark.parametrize("grace", [-1, float("nan"), 1e9, "8", True, None])
+def test_invalid_grace_is_refused(grace: Any) -> None:
+    with pytest.raises(UsageError, match="grace"):
+        Cluster(grace=grace)

@@ -83,7 +83,11 @@ WEBHOOK_PAYLOADS = {
 }
 """The parser has no table of what it accepts, so it is tried on each promised part."""
 
-PROVISIONAL_OPTIONS = ("command keys option --yes", "node option --check")
+PROVISIONAL_OPTIONS = (
+    "command keys option --yes",
+    "node option --check",
+    "node option --grace",
+)
 """The options of stable commands that a 1.x release may still change."""
 
 

@@ -20,7 +20,7 @@ PROTOCOL_METHODS = (
 INTERNAL_PARAMETERS = ("allow_new_identity", "is_expected", "unordered")
 """The keyword arguments of the Python client that only our own commands pass."""
 
-PROVISIONAL_PARAMETERS = ("concurrency", "force", "min_members", "process")
+PROVISIONAL_PARAMETERS = ("concurrency", "force", "grace", "min_members", "process")
 
 PROVISIONAL_NAMES = (
     "gossipchat.AsyncCluster.kv",

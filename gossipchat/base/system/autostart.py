@@ -60,7 +60,7 @@ Type=notify
 ExecCondition={condition}
 ExecStart={command}
 Environment=PYTHONFAULTHANDLER=1 {environment}
-# Leaving the cluster takes at most 5 s.
+# This must be 2 s more than the node's grace.
 TimeoutStopSec=10
 Restart=on-failure
 RestartSec=3

@@ -97,6 +97,8 @@ class NodeOption:
             return value
         if self.is_flag:
             raise UsageError(f"{self.name} = {value!r}: expected true or false")
+        if self.parse is parse_seconds:
+            value = str(value)  # A configuration file has a number.
         if not isinstance(value, str):
             shown = self.name if self.is_secret else f"{self.name} = {value!r}"
             raise UsageError(f"{shown}: expected a string")
@@ -193,6 +195,14 @@ def parse_yes_no(name: str, text: str) -> bool:
     if text not in ("yes", "no"):
         raise UsageError(f"--{name} {text}: expected yes or no")
     return text == "yes"
+
+
+def parse_seconds(name: str, text: str) -> float:
+    """Parse a number of seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        raise UsageError(f"--{name} {text}: expected a number of seconds") from None
 
 
 def parse_pair(name: str, text: str) -> tuple[str, str]:

@@ -31,7 +31,7 @@ from gossipchat.client.formatting.cluster import (
 from gossipchat.client.formatting.text import escape_controls, format_time
 
 STOP_TIMEOUT = 60.0
-"""Seconds that a node may take to close its files, which allows for a slow disk."""
+"""Seconds beyond its grace that a node may take to stop, allowing for a slow disk."""
 
 SERF_STATUS_NAMES = {"dead": "failed"}
 """Serf's names for our statuses, so that filters written for Serf keep working."""
@@ -72,12 +72,14 @@ def stop(session: NodeSession) -> None:
     Stop the node.
 
     The node leaves the cluster gracefully. The command returns once the other members
-    have been notified, which takes at most five seconds, and the node has released its
-    data directory. The node keeps its messages and its place in a team, and rejoins
-    when you start it again. The command says so if no other member has the node's
-    latest messages, or its latest writes to the key-value store.
+    have been notified, and the node has released its data directory. If it has work to
+    finish, that can take as long as its `--grace`, and two seconds more. The node keeps
+    its messages and its place in a team, and rejoins when you start it again. The
+    command says so if no other member has the node's latest messages, or its latest
+    writes to the key-value store.
     """
-    result = session.client.request(schema.LeaveRequest())
+    grace = session.client.request(schema.InfoRequest()).agent.get("grace", 0)
+    result = session.client.request(schema.LeaveRequest(), timeout=grace + STOP_TIMEOUT)
     name = escape_controls(session.client.hello.name)
     data_dir = session.data_dir
     if not wait_until_unlocked(data_dir / DATA_DIR_LOCK, STOP_TIMEOUT):

@@ -255,7 +255,16 @@ class ChatStorage:
             self._member.driver.feed(AskForReceipts())
             return self._transport.is_stopped or not receipts.is_awaiting_receipts
 
-        await poll_until(self._reactor, is_finished, max_wait)
+        def has_copy() -> bool:
+            return is_finished() or not receipts.copies.unconfirmed()
+
+        # Only a first copy is worth the whole wait, which a frozen member would use up.
+        deadline = self._reactor.seconds() + max_wait
+        await poll_until(self._reactor, is_finished, max_wait / 4)
+        if not has_copy() and await self._has_unconfirmed_messages():
+            await poll_until(
+                self._reactor, has_copy, deadline - self._reactor.seconds()
+            )
         if self._transport.is_stopped or not await self._has_unconfirmed_messages():
             return True
         is_standalone = not self._settings.seeds and len(self._member.names()) == 1
