@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Protocol
 
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.kv import events
 from gossipchat.gossip.kv.cluster_view import MemberListView
 from gossipchat.gossip.kv.config import KvConfig
@@ -22,6 +22,8 @@ SAVE_LATENCY = 0.005
 
 
 class _Node(Protocol):
+    name: NodeName
+
     def handle(self, event: Event) -> None: ...
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> None: ...
@@ -116,7 +118,12 @@ class SimulatedStore:
         request_id = ("kv", next(self._request_numbers))
         self._node.handle(
             events.WriteRequest(
-                request_id=request_id, key=key, value=value, ttl=ttl, is_owned=is_owned
+                request_id=request_id,
+                key=key,
+                value=value,
+                ttl=ttl,
+                is_owned=is_owned,
+                writer=self._node.name,
             )
         )
         return request_id

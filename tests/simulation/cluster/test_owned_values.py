@@ -149,6 +149,51 @@ def test_later_write_beats_an_extension_and_ends_the_ownership_for_good(
     wait_for(cluster, {})
 
     pass_minutes(cluster, 65)
+    wait_for(cluster, {})
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+@pytest.mark.parametrize("write", ["deletion", "ttl", "owned"])
+def test_replaced_value_stays_away_if_its_owner_is_cut_off_for_many_leases(
+    cluster: SimulatedCluster, write: str, is_hidden: bool
+) -> None:
+    cluster.partition(["owner"], ["a", "b"])
+    writer = cluster.nodes["b"]
+    if is_hidden:
+        assert cluster.run_until(lambda: not writer.store.values(), 30)
+    writer.store.write(
+        "key",
+        None if write == "deletion" else b"later",
+        ttl=60 if write == "ttl" else None,
+        is_owned=write == "owned",
+    )
+    cluster.run(1)
+    for name in ("b", "a"):
+        cluster.crash(name)
+    cluster.start("b", ["owner"], tags={KIND_TAG: MEMBER_KIND})
+    pass_minutes(cluster, 130)
+    cluster.nodes["owner"].store.write("later", b"")
+
+    cluster.heal()
+
+    wait_for(cluster, {"later": b""})
+
+
+def test_presence_leaves_no_rows_after_logouts_restarts_and_crashes(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.crash("owner")
+    store = cluster.start("owner", ["a"], tags={KIND_TAG: MEMBER_KIND}).store
+    cluster.run(5)
+    for key in ("key", "other"):
+        store.write(key, b"again", is_owned=True)
+    wait_for(cluster, {"key": b"again", "other": b"again"})
+    store.write("key", None)
+    wait_for(cluster, {"other": b"again"})
+
+    cluster.crash("owner")
+    pass_minutes(cluster, 65)
+
     assert not any(node.store.disk.rows for node in cluster.running_nodes)
 
 
@@ -163,7 +208,7 @@ def test_member_that_lacks_an_owned_value_is_stuck_only_while_it_exists(
 
     cluster.nodes["owner"].store.write("other", b"", is_owned=True)
     assert cluster.run_until(is_stuck, 120)
-    cluster.nodes["a"].store.write("other", None)
+    cluster.nodes["owner"].store.write("other", None)
     assert cluster.run_until(lambda: not is_stuck(), 120)
 
 

@@ -93,6 +93,32 @@ def test_deletion_of_an_unknown_key_leaves_no_tombstone() -> None:
     assert not member.all_of(SaveRows)
 
 
+def test_short_lived_deletion_of_another_runs_value_is_made_lasting() -> None:
+    """Release 1.1.0 keeps such a tombstone only until the lease ends."""
+    owned = replace(row(expires_ms=START_MS + 1000), is_owned=True)
+    deletion = replace(
+        owned, value=None, expires_ms=0, is_owned=False, order_key=2, run=8
+    )
+    member = Member(ALICE)
+    member.receive_rows(ALICE, owned)
+
+    member.receive_rows(ALICE, deletion, serial=2)
+
+    assert member.sent(ALICE, Rows)[-1].rows == (replace(deletion, horizon_ms=FOREVER),)
+
+
+def test_full_store_can_delete_a_hidden_value() -> None:
+    member = Member(ALICE, config=KvConfig(max_bytes=1000))
+    hidden = replace(row(expires_ms=START_MS + 1000), is_owned=True)
+    member.receive_rows(ALICE, hidden, row("other"))
+    member.finish_save()
+
+    member.write("key", None)
+    member.finish_save()
+
+    assert member.machine.table["key"].value is None
+
+
 def test_later_row_that_arrives_during_a_save_ends_up_on_disk() -> None:
     member = Member(ALICE)
     member.write("key", b"ours")
