@@ -24,7 +24,7 @@ from gossipchat.library.futures import (
     to_asyncio,
 )
 from gossipchat.library.key_value_store import BaseStore
-from gossipchat.library.operations import WAIT_TIMEOUT, leave_after_block
+from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.ownership import OwnershipChange
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, IncomingQuery, Response
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
@@ -76,8 +76,8 @@ class AsyncCluster(ThreadedCluster):
             # Python is discarding a coroutine whose loop has stopped, as after Ctrl-C.
             self._thread.request_leave()
         else:
-            leave = partial(leave_after_block, self._lifecycle, error)
-            await self._wait_for(self._submit(leave))
+            await self._wait_for(self._submit(self._lifecycle.leave))
+            self._lifecycle.raise_loss(error)
 
     async def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
@@ -97,7 +97,8 @@ class AsyncCluster(ThreadedCluster):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
         """
-        await self._wait_for(self._submit(self._lifecycle.leave_or_raise))
+        await self._wait_for(self._submit(self._lifecycle.leave))
+        self._lifecycle.raise_loss()
 
     async def abort(self) -> None:
         """Shut down without telling the cluster, so other members detect a failure."""

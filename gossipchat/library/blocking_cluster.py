@@ -19,7 +19,7 @@ from gossipchat.library.followed_keys import Key
 from gossipchat.library.futures import LockFreeFuture, wait_for_result
 from gossipchat.library.key_value_store import BaseStore
 from gossipchat.library.member_thread import check_may_block
-from gossipchat.library.operations import WAIT_TIMEOUT, leave_after_block
+from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.ownership import OwnershipChange
 from gossipchat.library.queries import IncomingQuery, Response
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
@@ -71,8 +71,8 @@ class Cluster(ThreadedCluster):
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
         # A forked child that unwinds through the block has no member to shut down.
         if not self._thread.is_inherited:
-            leave = partial(leave_after_block, self._lifecycle, error)
-            self._wait_for(self._submit(leave))
+            self._wait_for(self._submit(self._lifecycle.leave))
+            self._lifecycle.raise_loss(error)
 
     def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
@@ -132,9 +132,11 @@ class Cluster(ThreadedCluster):
         Raises:
             WriteLostError: The member has left, and no other member has its latest
                 writes to the store. It has a seed and no data directory, and was not
-                draining. The normal end of a ``with`` block raises this too.
+                draining. The normal end of a ``with`` block raises this too. Unless the
+                program catches this error, it cannot end with status 0.
         """
-        self._wait_for(self._submit(self._lifecycle.leave_or_raise))
+        self._wait_for(self._submit(self._lifecycle.leave))
+        self._lifecycle.raise_loss()
 
     def abort(self) -> None:
         """Shut down without telling the cluster, so other members detect a failure."""
@@ -622,7 +624,8 @@ class KeyValueStore(BaseStore):
         Delete a key. This finishes and fails like ``put``.
 
         It does nothing if this member has never received the key. A key that ever
-        had a permanent value leaves a tombstone, which counts toward ``kv.max_bytes``.
+        had a permanent value, or whose value another run owns, leaves a tombstone,
+        which counts toward ``kv.max_bytes``.
 
         Returns:
             Whether this member had a value to delete.

@@ -53,7 +53,7 @@ class LossCheck:
             await deferLater(member.reactor, REJOIN_INTERVAL)
 
     def check(self) -> WriteLostError | None:
-        """Log any lost writes, and return the error if the program must hear of it."""
+        """Log any lost writes, and return the error if they make the program fail."""
         member = self._member
         if not member.has_unconfirmed_writes:
             return None

@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, UsageError, WriteLostError
 from gossipchat.base.types import Address, AuthorKey, NodeName
+from gossipchat.library import exit_status
 from gossipchat.library.public_errors import STOPPED
 from gossipchat.library.subscriptions import StopNotice
 from gossipchat.member.async_utils import Signal, deferred
@@ -58,8 +59,8 @@ class BaseLifecycle(ABC, Generic[M]):
     more. Its member has announced its leave and owns nothing, but otherwise carries on,
     so a drain can begin in any stage, and does not change it.
 
-    Other threads may read the attributes, set ``is_draining``, and call ``running`` and
-    ``readable``. Everything else belongs on the reactor.
+    Other threads may read the attributes, set ``is_draining``, and call ``running``,
+    ``readable`` and ``raise_loss``. Everything else belongs on the reactor.
 
     Attributes:
         reactor: The member's reactor, which ``start`` sets.
@@ -67,6 +68,7 @@ class BaseLifecycle(ABC, Generic[M]):
         has_joined: Whether the member has ever been ``JOINED``.
         is_draining: Whether the member has given up its keys. This is never reset.
         failure_reason: Why the member crashed or could not start, if it did.
+        loss: The error for the writes that the member has lost, until it is raised.
         started: Fires when the member runs, or fails when it stops.
         joined: Fires when the member has joined, or fails when it stops.
         announced: Fires when the member has announced its leave.
@@ -85,6 +87,7 @@ class BaseLifecycle(ABC, Generic[M]):
         self.has_joined = False
         self.is_draining = False
         self.failure_reason: str | None = None
+        self.loss: WriteLostError | None = None
         self.started: Signal[None] = Signal()
         self.joined: Signal[None] = Signal()
         self.announced: Signal[None] = Signal()
@@ -93,13 +96,24 @@ class BaseLifecycle(ABC, Generic[M]):
         self.gone: Signal[None] = Signal()
         self.released: Signal[None] = Signal()
         self._is_aborted = False
-        self._unreported_loss: WriteLostError | None = None
+        self._may_raise_loss = True
         self._last_member: M | None = None
 
     @property
     def is_stopping(self) -> bool:
         """Whether the member has begun to stop, or has stopped."""
         return self.stage in (LifeStage.STOPPING, LifeStage.STOPPED)
+
+    @property
+    @abstractmethod
+    def has_only_copy(self) -> bool:
+        """Whether stopping now would lose writes that should outlive the member."""
+
+    @property
+    def has_unreported_loss(self) -> bool:
+        """Whether exiting now would lose writes without the program's knowledge."""
+        # An exit does not always wait for the leave, for example after Ctrl-C.
+        return self.loss is not None or self.has_only_copy
 
     def running(self) -> M:
         """Return the member, or raise a ``UsageError`` that says why there is none."""
@@ -135,6 +149,7 @@ class BaseLifecycle(ABC, Generic[M]):
             raise UsageError("a Cluster can be started only once: create a new one")
         self.stage = LifeStage.STARTING
         self.reactor = reactor
+        exit_status.watch(self)
         try:
             await self._start()
         except BaseException as exc:
@@ -158,13 +173,21 @@ class BaseLifecycle(ABC, Generic[M]):
         """Leave the cluster and stop, or wait for the shutdown that has begun."""
         return self._stop(graceful=True)
 
-    @deferred
-    async def leave_or_raise(self) -> None:
-        """Leave, and raise any ``WriteLostError`` that no caller has received yet."""
-        await self.leave()
-        loss = self._unreported_loss
-        self._unreported_loss = None
-        if loss is not None:
+    def raise_loss(self, ending: BaseException | None = None) -> None:
+        """
+        After a leave, raise any ``WriteLostError`` that no caller has received yet.
+
+        Args:
+            ending: The exception that is ending a ``with`` block. Unless it means
+                success, nothing is raised in its place.
+        """
+        loss = self.loss
+        is_success = ending is None or (
+            isinstance(ending, SystemExit) and not ending.code
+        )
+        if loss is not None and is_success and self._may_raise_loss:
+            self.loss = None
+            exit_status.note_raised(self)
             raise loss
 
     def abort(self) -> Deferred[None]:
@@ -173,12 +196,18 @@ class BaseLifecycle(ABC, Generic[M]):
 
     def _stop(self, *, graceful: bool) -> Deferred[None]:
         if not self.is_stopping:
-            self.stage = LifeStage.STOPPING
             self._is_aborted = not graceful
-            self.stopping.fire(None)
+            self._begin_stopping()
             # This Deferred is not returned, so a caller cannot cancel the shutdown.
             self._close(graceful=graceful)
         return self.gone.wait()
+
+    def _begin_stopping(self) -> None:
+        if not self.is_stopping:
+            # A program that has been told to stop must be able to finish its cleanup.
+            self._may_raise_loss = not self.is_draining
+            self.stage = LifeStage.STOPPING
+            self.stopping.fire(None)
 
     @abstractmethod
     async def _start(self) -> None:
@@ -191,6 +220,10 @@ class BaseLifecycle(ABC, Generic[M]):
     def _finish(self) -> None:
         self.member = None
         self.stage = LifeStage.STOPPED
+        if self.loss is None:
+            exit_status.ignore(self)
+        else:
+            exit_status.install_hooks()
         for signal in (self.started, self.joined):
             signal.fire(Failure(self.stopped_error()))
         self.stop_notice.give()

@@ -12,7 +12,6 @@ import pytest
 from gossipchat import (
     AsyncCluster,
     Cluster,
-    ClusterService,
     GossipChatError,
     IncomingQuery,
     RequestLostError,
@@ -70,8 +69,10 @@ def test_block_that_ends_in_success_raises(down: list[str], status: int | None) 
 def test_block_that_fails_keeps_its_exception_and_logs_the_loss(
     down: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
+    cluster = Cluster(seeds=down, grace=0.1)
+
     def job() -> None:
-        with Cluster(seeds=down, grace=0.1) as cluster:
+        with cluster:
             cluster.kv(stale=True).put("key", b"value")
             raise KeyError
 
@@ -80,6 +81,8 @@ def test_block_that_fails_keeps_its_exception_and_logs_the_loss(
 
     (error,) = logged_errors(caplog)
     assert "are lost" in error
+    with pytest.raises(WriteLostError):
+        cluster.leave()
 
 
 @both_modes
@@ -172,20 +175,6 @@ class SeedGoesTests(IntegrationTestCase):
                 await self.seed.abort()
                 await self.wait_until_seed_is(Status.DEAD)
                 await store.put("key", b"value")
-
-    async def test_service_stops_without_failing(self) -> None:
-        seed = await self.start_member("seed")
-        seeds = [str(seed.address)]
-        await seed.abort()
-        service = ClusterService(TwistedCluster(seeds=seeds, grace=0.1))
-        service.startService()
-        store = await service.cluster.kv(stale=True)
-        await store.put("key", b"value")
-
-        await service.stopService()
-        await service.cluster.leave()
-
-        self.assertIsNone(await service.cluster.gone())
 
 
 class GraceTests(IntegrationTestCase):

@@ -35,6 +35,12 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
         self.link.handlers[MemberEnded] = self._handle_end
         self._child: Popen[bytes] | None = None
         self._has_ended = False
+        self._has_only_copy = False
+
+    @property
+    def has_only_copy(self) -> bool:
+        """Whether stopping now would lose writes, as far as the child has reported."""
+        return self._has_only_copy
 
     def open_files(self) -> list[int]:
         """Return the descriptors, beside the reactor's, that a fork must drop."""
@@ -70,19 +76,16 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
         elif not self.is_stopping and report.stage is not LifeStage.NEW:
             self.stage = report.stage
         self.has_joined = report.has_joined
+        self._has_only_copy = report.has_only_copy
         if report.has_started:
             self.started.fire(None)
         if report.has_joined:
             self.joined.fire(None)
 
-    def _begin_stopping(self) -> None:
-        self.stage = LifeStage.STOPPING
-        self.stopping.fire(None)
-
     def _handle_end(self, ended: MemberEnded) -> None:
         self._has_ended = True
         if ended.loss is not None:
-            self._unreported_loss = WriteLostError(ended.loss.text)
+            self.loss = WriteLostError(ended.loss.text)
         self.link.disconnect()
 
     def _handle_exit(self) -> None:
@@ -94,6 +97,11 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
             self._begin_stopping()
             self.member = None
             log.error("{ending}, so this member has stopped", ending=ending)
+            if self.has_only_copy:
+                self.loss = WriteLostError(
+                    "this member's latest writes to the key-value store may be lost,"
+                    f" because {ending} before another member had confirmed them"
+                )
             self.link.close(self._interrupted_error)
         self._finish()
 

@@ -264,6 +264,7 @@ class StageReport(_Message):
     member: OwnIdentity | None
     has_started: bool
     has_joined: bool
+    has_only_copy: bool
     failure_reason: str | None
 
 

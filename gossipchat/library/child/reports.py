@@ -30,6 +30,9 @@ _NEWS = (
 )
 """The messages that the program has not asked for, and that have no other bound."""
 
+CONFIRMATION_CHECK_INTERVAL = 0.05
+"""Seconds between checks whether a neighbor has stored the member's writes."""
+
 
 class Reporter:
     """
@@ -45,6 +48,9 @@ class Reporter:
         self._stream = stream
         self._member = member
         self._flushing = CoalescedCall(reactor, self._flush)
+        self._rechecking = CoalescedCall(reactor, self._note_stage)
+        self._may_have_only_copy = False
+        """Spares most messages a check that can take as long as there are writes."""
         self._queue: list[ToProgram] = []
         self._stage: messages.StageReport | None = None
         self._snapshots: dict[NodeName, Member | None] = {}
@@ -133,11 +139,15 @@ class Reporter:
         identity = None
         if local is not None:
             identity = messages.OwnIdentity(local.name, local.key, local.address)
+        self._may_have_only_copy = self._may_have_only_copy and lifecycle.has_only_copy
+        if self._may_have_only_copy:
+            self._rechecking.schedule(CONFIRMATION_CHECK_INTERVAL)
         stage = messages.StageReport(
             stage=lifecycle.stage,
             member=identity,
             has_started=lifecycle.started.has_fired and local is not None,
             has_joined=lifecycle.has_joined,
+            has_only_copy=self._may_have_only_copy,
             failure_reason=lifecycle.failure_reason,
         )
         if stage != self._stage:
@@ -151,6 +161,8 @@ class Reporter:
         self._note_stage()
 
     def _note_row(self, key: str) -> None:
+        row = None if self._table is None else self._table.get(key)
+        self._may_have_only_copy |= row is not None and not row.is_owned
         self._changed_keys[key] = None
         self._flushing.schedule(0)
 

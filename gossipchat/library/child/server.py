@@ -282,8 +282,6 @@ class _Server:
         self._reactor.call_soon(self._reporter.send, answer)
 
     def _report_end(self) -> None:
-        def send(result: Failure | None) -> None:
-            loss = None if result is None else ErrorRecord.of(result.value)  # type: ignore[arg-type, unused-ignore]
-            self._reporter.send(messages.MemberEnded(loss))
-
-        self._lifecycle.leave_or_raise().addBoth(send)
+        loss = self._lifecycle.loss
+        record = None if loss is None else ErrorRecord.of(loss)
+        self._reporter.send(messages.MemberEnded(record))

@@ -147,7 +147,7 @@ async def test_response_to_a_leave_request_is_delivered_before_the_service_stops
         sock.sendall(b'{"v":1,"id":1,"do":"leave"}\n')
         return read_until_closed(sock)
 
-    served.node.member.leave = leave_and_stop  # type: ignore[method-assign]
+    served.node.member.leave = leave_and_stop  # type: ignore[assignment]
 
     _greeting, *responses = await deferToThread(request_leave)
 
