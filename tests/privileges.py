@@ -17,6 +17,8 @@ def _can_switch_user() -> bool:
     return user_count != "1"
 
 
+CAN_SWITCH_USER = _can_switch_user()
+
 requires_other_users = pytest.mark.skipif(
-    not _can_switch_user(), reason="acting as another user requires the real root user"
+    not CAN_SWITCH_USER, reason="acting as another user requires the real root user"
 )

@@ -75,6 +75,11 @@ class Address(NamedTuple):
         return self.host.startswith("127.") or self.host == "::1"
 
     @property
+    def is_on_network(self) -> bool:
+        """Whether other hosts can connect to the address."""
+        return not (self.is_loopback or self.is_relayed)
+
+    @property
     def is_private(self) -> bool:
         """Whether the address is in a private range, such as 10.0.0.0/8."""
         return _is_private_host(self.host)

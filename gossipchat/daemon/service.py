@@ -341,9 +341,10 @@ class MemberService(Service):
             self._startup_warnings.append(f"{text}. {warnings.UNENCRYPTED.advice}")
 
     def _warn_if_open_to_local_users(self) -> None:
-        settings = self.member.settings
+        trust = self.member.transport.trust
+        is_unguarded = not trust.trusts_everyone and trust.users is None
         # A node that is open to the whole network has already given a stronger warning.
-        if self.member.keyring is None and not settings.open and not settings.lacks_key:
+        if is_unguarded and not self.member.settings.lacks_key:
             self._warn_at_startup(
                 "other users of this computer can join this node until it has a team"
                 " or a key"

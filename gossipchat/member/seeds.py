@@ -9,7 +9,7 @@ cluster comes up, and two sides of a partition that share a seed find each other
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from random import Random
 from typing import Any
 
@@ -85,6 +85,7 @@ class Seeds(Struct):
     """The addresses at which the latest join only came at a bad moment."""
     advice: Mapping[str, str] = field(default_factory=dict)
     """What to do if the node cannot join through a particular seed."""
+    _requested: list[Address] = field(default_factory=list)
     _errors: dict[str, str] = field(default_factory=dict)
     """Describes the latest failure of each seed that is unreachable."""
     _pending: dict[Address, _Attempt] = field(default_factory=dict)
@@ -121,6 +122,10 @@ class Seeds(Struct):
         return any(
             any(map(self.is_own_address, each)) for each in self._resolved.values()
         )
+
+    def addresses(self) -> Iterator[Address]:
+        """Iterate over the addresses of the configured and the requested seeds."""
+        return chain(self._requested, *self._resolved.values())
 
     def is_seed(self, address: Address) -> bool:
         """Return whether a configured seed has resolved to an address."""
@@ -161,6 +166,16 @@ class Seeds(Struct):
         result = signal.wait()
         self.request_join(JoinClusterRequest(address, expected=expected))
         return result
+
+    def request(self, address: Address) -> Deferred[str | None]:
+        """Call ``join``, and treat the address as a seed's until it has finished."""
+
+        def finish(error: str | None) -> str | None:
+            self._requested.remove(address)
+            return error
+
+        self._requested.append(address)
+        return self.join(address).addBoth(finish)
 
     def join_finished(self, address: Address, error: str | None) -> None:
         """Record the result of a join. ``error`` is None if the join succeeded."""

@@ -167,7 +167,7 @@ class MembershipTests(IntegrationTestCase):
         await bob.leave()
         self.assertEqual(
             set(os.listdir(data_dir)),
-            {"lock", "identity.json", "members.json", "outages.json"},
+            {"lock", "homes.json", "identity.json", "members.json", "outages.json"},
         )
 
         events: list[UserEvent] = []

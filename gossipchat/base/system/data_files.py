@@ -453,6 +453,19 @@ MEMBERS_FILE = DataFile(
     loss="the node may need a seed to find its cluster",
 )
 
+HOMES_FILE = DataFile(
+    name="homes.json",
+    contents=(
+        "The local IP addresses at which a node without a key [admits new"
+        " hosts](node-options.md#a-node-without-a-key), as a list, oldest first."
+    ),
+    is_secret=False,
+    is_backed_up=True,
+    belongs_to_identity=False,
+    if_damaged=IfDamaged.REBUILD,
+    loss="the node admits new hosts only once it has reached a seed or a member",
+)
+
 CONTACTS_FILE = DataFile(
     name="team/contacts.json",
     contents=(

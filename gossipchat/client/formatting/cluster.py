@@ -26,7 +26,7 @@ RESPONDING_AGAIN = "Your node is responding again."
 
 INDIRECT_LABEL = "via others"
 
-INTERNAL_TAGS = ("gc", "gc-route", "gc-run")
+INTERNAL_TAGS = ("gc", "gc-open", "gc-route", "gc-run")
 """The Serf tags that carry a node's identity and route. People do not see them."""
 
 

@@ -215,7 +215,9 @@ class RpcConnection(Protocol):
             return "Unsupported IPC version"
         if self._has_handshake:
             return "Handshake already performed"
-        error = self._admit() if self._server.token is None else ""
+        error = ""
+        if self._server.token is None:
+            error = self._check_user() or self._admit()
         self._has_handshake = not error
         return error
 
@@ -227,6 +229,20 @@ class RpcConnection(Protocol):
         if not is_correct:
             return "Invalid authentication token"
         return self._admit()
+
+    def _check_user(self) -> str:
+        """Keep other users from controlling a node that they could not join."""
+        peer = self.transport.getPeer()
+        local = self.transport.getHost()
+        refusal = self._server.node.transport.trust.check_user(
+            Address(peer.host, peer.port), Address(local.host, local.port)
+        )
+        if refusal is None:
+            return ""
+        return (
+            "this node belongs to another user of this host; restart it with --rpc-auth"
+            " or --open"
+        )
 
     def _admit(self) -> str:
         if self._slot.authenticate():

@@ -42,6 +42,10 @@ RUN_PATTERN = re.compile("[0-9a-f]{16}")
 STORAGE_TAG = "gc-store"
 """The tag that a member has, with the value ``failing``, while it stores nothing."""
 
+OPEN_TAG = "gc-open"
+"""The tag of a member without a key that admits every user of its host, if its address
+does not show that. The value is empty."""
+
 IPV6_TAG = "gc-ipv6"
 """The tag in which a server that advertises IPv4 gives its IPv6 address and port."""
 
@@ -97,13 +101,16 @@ def with_route(tags: Mapping[str, str], route: str) -> dict[str, str]:
     Members then learn the route from the packets that they receive.
     """
     others = {name: value for name, value in tags.items() if name != ROUTE_TAG}
-    if not route:
-        return others
-    combined = {**others, ROUTE_TAG: route}
+    return with_tag_if_room(others, ROUTE_TAG, route) if route else others
+
+
+def with_tag_if_room(tags: dict[str, str], name: str, value: str) -> dict[str, str]:
+    """Return the tags with one more, unless that would exceed their size limit."""
+    combined = {**tags, name: value}
     try:
         encode_tags(combined)
     except UsageError:
-        return others
+        return tags
     return combined
 
 

@@ -227,6 +227,17 @@ def own_hosts() -> frozenset[str]:
     return frozenset()
 
 
+def bridge_hosts() -> frozenset[str]:
+    """Return this host's addresses on the networks of its own containers and VMs."""
+    with suppress(OSError, ValueError):
+        return frozenset(
+            interface.host
+            for interface in _running_interfaces()
+            if interface.name.startswith(VIRTUAL_INTERFACE_PREFIXES)
+        )
+    return frozenset()
+
+
 def interface_hosts(name: str) -> list[str]:
     """Return an interface's IP addresses, IPv4 first, except the link-local ones."""
     hosts = [

@@ -29,7 +29,7 @@ from gossipchat.gossip.wire.memberlist import (
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import NetContext, TcpConnection
 from gossipchat.member.net.newcomers import MAX_WAIT, Newcomers
-from gossipchat.member.net.trust import UNKNOWN_REASON
+from gossipchat.member.net.trust import EXPLANATIONS, Refusal
 
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
@@ -80,7 +80,14 @@ class MessageStream(TcpConnection):
         self.set_timer(request.timeout, self._request_timed_out, request)
         self.outcome.addCallback(self._handle_response, request)
         self.outcome.addErrback(self._request_failed, request)
-        encoded = self._encode(request.message)
+        # A join goes only to a seed, or to an address that has just been checked.
+        message = request.message
+        is_unchecked = isinstance(message, PushPull) and not message.join
+        if is_unchecked and not self.net.trust.is_welcome(self.address):
+            reason = f"{self.address} is unreachable: it may be a stranger's address"
+            self.set_timer(0, self.abort, UnreachableError(reason))
+            return
+        encoded = self._encode(message)
         encoded.addCallback(self._connect_and_send).addErrback(self.settle)
 
     def _connect_and_send(self, encoded_request: bytes) -> None:
@@ -182,8 +189,9 @@ class MessageStream(TcpConnection):
             self.transport.registerProducer(self, streaming=False)
 
     def _handle_request(self, message: Message) -> None:
-        if not self._is_admitted(message):
-            self.respond(Err(error=UNKNOWN_REASON))
+        refusal = self._check_caller(message)
+        if refusal is not None:
+            self.respond(Err(error=EXPLANATIONS[refusal]))
         elif not isinstance(message, PushPull) or not message.join:
             self._answer(message)
         elif self._newcomers.is_full:
@@ -193,12 +201,14 @@ class MessageStream(TcpConnection):
             self.set_timer(MAX_WAIT, self._refuse_join)
             self._newcomers.add(self, partial(self._answer_join, message))
 
-    def _is_admitted(self, request: Message) -> bool:
+    def _check_caller(self, request: Message) -> Refusal | None:
+        trust = self.net.trust
+        refusal = trust.check_user(self.address, self.net.bound)
         # Two members that have both restarted find each other with a ping.
-        if isinstance(request, Ping):
-            return True
+        if refusal is not None or isinstance(request, Ping):
+            return refusal
         nodes = request.nodes if isinstance(request, PushPull) else ()
-        return self.net.trust.admits(self.address.host, (node.name for node in nodes))
+        return trust.check_host(self.address, nodes=nodes)
 
     def _refuse_join(self) -> None:
         self._newcomers.remove(self)
@@ -251,6 +261,8 @@ class MessageStream(TcpConnection):
 
     def connectionMade(self) -> None:
         """Send the request if this is an outgoing stream."""
+        if self._dialed and not self.check_callee():
+            return
         with suppress(OSError):  # This fails on macOS if the peer has already reset.
             self.transport.setTcpNoDelay(True)
         self.transport.write(self._encoded_request)

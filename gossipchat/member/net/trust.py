@@ -1,9 +1,13 @@
 """
-Decide which hosts a node exchanges cluster traffic with.
+Decide whom a node exchanges cluster traffic with.
 
 A key keeps strangers out, so a node that has one talks to any address. Without a key,
-whoever can talk to the node is a member. It then trusts only its own host and its
-private network, unless it has ``--open``.
+whoever can talk to the node is a member. Unless it has ``--open``, it then has three
+rules:
+
+- It trusts only its own host and its private network.
+- It admits unknown hosts only on a network where it belongs (see ``homes``).
+- If it listens only on loopback, it belongs to its user (see ``local_users``).
 
 The transport consults ``Trust`` for every datagram and connection, in both directions.
 That covers each protocol above it, and the addresses that it learns by gossip.
@@ -11,16 +15,20 @@ That covers each protocol above it, and the addresses that it learns by gossip.
 
 import ipaddress
 from collections.abc import Callable, Iterable, Iterator
-from enum import Enum, auto
+from enum import Enum
 from math import inf
+from typing import Protocol
 
 from gossipchat.base import warnings
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.memory import cache_per_member
-from gossipchat.base.types import NodeName
+from gossipchat.base.types import Address, AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.member.net.addresses import canonical_ip, own_hosts
+from gossipchat.gossip.wire.memberlist import NodeState
+from gossipchat.member.net.addresses import bridge_hosts, canonical_ip, own_hosts
+from gossipchat.member.net.homes import Homes
+from gossipchat.member.net.local_users import LocalUsers
 
 PRIVATE_NETWORKS = tuple(
     ipaddress.ip_network(network)
@@ -43,8 +51,8 @@ OWN_HOSTS_TTL = 2.0
 """Seconds for which the list of this host's addresses is reused, so that a flood from
 strangers does not list the interfaces for every packet."""
 
-MAX_IGNORED_HOSTS = 100
-"""Maximum number of ignored hosts that are remembered for the warning."""
+MAX_IGNORED = 100
+"""Maximum number of ignored hosts and users that are remembered for the warnings."""
 
 WARNING_TTL = 60.0
 """Seconds for which an ignored host is named. A node retries its seeds four times in
@@ -52,123 +60,246 @@ this period."""
 
 PUBLIC_REASON = "a node without a key trusts only its host and its private network"
 
-UNKNOWN_REASON = (
-    "a node that has neither a key nor a seed admits new hosts only once a member that"
-    " it remembers has answered; to admit them now, restart it with --seed"
-)
+NEWCOMER_PHRASE = "admits new hosts only"
+"""Part of every release's refusal of a host that it does not know."""
 
 
-class Scope(Enum):
-    """The hosts that a node trusts besides its own."""
+class Refusal(Enum):
+    """Why a node refuses a peer. The value is the reason in a link's ``Close``."""
 
-    EVERYONE = auto()
-    PRIVATE_NETWORK = auto()
-    REMEMBERED_MEMBERS = auto()
-    """The node may have woken up on somebody else's private network. It calls the
-    members that it remembers and accepts connections, but a caller gets only an ack
-    unless it shows that it belongs to the same cluster."""
+    PUBLIC = "public"
+    NEWCOMER = "newcomer"
+    OTHER_USER = "user"
+
+
+REASONS = {
+    Refusal.PUBLIC: PUBLIC_REASON,
+    Refusal.NEWCOMER: (
+        f"a node without a key {NEWCOMER_PHRASE} at an address where it has met its"
+        " cluster"
+    ),
+    Refusal.OTHER_USER: "a node on loopback without a key belongs to its user",
+}
+
+EXPLANATIONS = {
+    Refusal.NEWCOMER: (
+        f"{REASONS[Refusal.NEWCOMER]}; restart that node with its own address as --seed"
+    ),
+    Refusal.OTHER_USER: (
+        "it belongs to another user of this host; run as that user, restart that node"
+        " with --open (open=True), or give both the same keyring"
+    ),
+}
+"""What a refused caller is told."""
+
+
+class Acquaintances(Protocol):
+    """What a node knows about its cluster."""
+
+    def seeds(self) -> Iterable[Address]:
+        """Return the addresses that the node has been told to join."""
+
+    def has_member(self, key: AuthorKey) -> bool:
+        """Return whether the node knows another member with an identity key."""
+
+    def has_any_of(self, nodes: Iterable[NodeState]) -> bool:
+        """Return whether the node knows another member in a peer's member list."""
+
+    def live_since(self, address: Address) -> float | None:
+        """Return when the live member at an address last changed status, if any."""
+
+    def call_back(self, address: Address) -> None:
+        """Find out whether a known member is at an address, if one used to be."""
 
 
 class Trust:
     """
-    The hosts that one node trusts, and those that it has recently ignored.
+    The peers that one node trusts, and those that it has recently ignored.
 
     Hosts are IP addresses in canonical form.
 
     Args:
-        scope: The hosts to trust at first.
         now: Returns the current time in seconds.
+        trusts_everyone: Whether the node has a key or ``--open``.
         list_own_hosts: Returns the addresses of this host's interfaces.
+
+    Attributes:
+        cluster: It must be set along with ``homes`` or ``users``.
+        homes: Where the node admits unknown hosts, or None for everywhere.
+        users: The users of this host that the node admits, or None for all of them.
     """
+
+    cluster: Acquaintances
 
     def __init__(
         self,
-        scope: Scope,
         now: Callable[[], float],
+        *,
+        trusts_everyone: bool,
         list_own_hosts: Callable[[], frozenset[str]] = own_hosts,
     ) -> None:
-        self.scope = scope
+        self.trusts_everyone = trusts_everyone
+        self.homes: Homes | None = None
+        self.users: LocalUsers | None = None
         self._now = now
         self._list_own_hosts = list_own_hosts
         self._own_hosts: frozenset[str] = frozenset()
+        self._bridges: frozenset[str] | None = None
         self._listed_at = -inf
-        self._remembered: frozenset[NodeName] = frozenset()
-        self._ignored = BoundedDict[str, float](MAX_IGNORED_HOSTS)
-        """When each host was last ignored."""
+        self._checked_members = BoundedDict[Address, float]()
+        """The ``live_since`` with which each member's UDP port last passed."""
+        self._ignored = BoundedDict[tuple[Refusal, str], float](MAX_IGNORED)
+        """When each host or user was last ignored."""
 
     def is_in_range(self, host: str) -> bool:
         """Return whether the node may talk to a host at all."""
-        return self.scope is Scope.EVERYONE or is_private(host) or self.is_own(host)
+        return self.trusts_everyone or is_private(host) or self.is_own(host)
 
     def is_own(self, host: str) -> bool:
         """Return whether an address is loopback or another address of this host."""
+        if host.startswith("127.") or host == "::1":
+            return True
         now = self._now()
         # The absolute value allows for a reactor whose clock can be set back.
         if abs(now - self._listed_at) >= OWN_HOSTS_TTL:
             self._own_hosts = self._list_own_hosts()
+            self._bridges = None
             self._listed_at = now
-        return host.startswith("127.") or host == "::1" or host in self._own_hosts
+        return host in self._own_hosts
 
     def allows(self, host: str) -> bool:
         """Check a datagram or a connection in either direction, and note a refusal."""
         if self.is_in_range(host):
             return True
-        self._ignored.put(host, self._now())
+        self._ignore(Refusal.PUBLIC, host)
         return False
 
-    # --- After a restart without a seed -----------------------------------------------
+    # --- Datagrams --------------------------------------------------------------------
 
-    def wait_for(self, remembered: Iterable[NodeName]) -> None:
-        """Stop trusting the private network until one of these members is there."""
-        if self.scope is Scope.PRIVATE_NETWORK:
-            self.scope = Scope.REMEMBERED_MEMBERS
-            self._remembered = frozenset(remembered)
+    def allows_port(self, address: Address) -> bool:
+        """Check the UDP port that a datagram is for, or from."""
+        return self.allows(address.host) and not self._is_other_users_port(address)
 
-    def stop_waiting(self) -> None:
-        """Trust the private network, if ``wait_for`` has suspended that."""
-        if self.scope is Scope.REMEMBERED_MEMBERS:
-            self.scope = Scope.PRIVATE_NETWORK
-            self._remembered = frozenset()
-            self._ignored.clear()
+    def allows_datagram_from(self, source: Address) -> bool:
+        """Check a datagram that the node has received."""
+        if not self.allows_port(source):
+            return False
+        if self.is_welcome(source):
+            return True
+        # A stranger may have a member's address here, and only TCP can tell.
+        self.cluster.call_back(source)
+        return False
 
-    def is_unconfirmed(self, host: str) -> bool:
-        """Return whether a host that is allowed has yet to pass ``admits``."""
-        return self.scope is Scope.REMEMBERED_MEMBERS and not self.is_own(host)
+    def _is_other_users_port(self, address: Address) -> bool:
+        users = self.users
+        if users is None or not self.is_own(address.host):
+            return False
+        # A port changes hands only when its member ends. Asking once also spares two
+        # system calls per datagram, each of which can wait for the GIL.
+        live_since = self.cluster.live_since(address)
+        if live_since is not None and self._checked_members.get(address) == live_since:
+            return False
+        if not users.trusts(users.owners.of_udp(address, users.bound)):
+            return True
+        if live_since is not None:
+            self._checked_members.put(address, live_since)
+        return False
 
-    def admits(self, host: str, names: Iterable[NodeName]) -> bool:
+    # --- Connections that have passed ``allows`` --------------------------------------
+
+    def allows_callee(self, address: Address) -> bool:
+        """Check who has accepted a connection, before the node sends it anything."""
+        users = self.users
+        # A member with any other address listens on the network, and ends the rule.
+        if users is None or not address.is_loopback:
+            return True
+        return users.trusts(users.owners.of_listener(address))
+
+    def check_user(self, source: Address, local: Address) -> Refusal | None:
+        """Check whose program has connected to one of the node's ports."""
+        users = self.users
+        if users is None or not self.is_own(source.host):
+            return None
+        user = users.owners.of_connection(source, local)
+        if users.trusts(user):
+            return None
+        if user is not None:  # Otherwise the caller has given up waiting.
+            self._ignore(Refusal.OTHER_USER, f"user {user}")
+        return Refusal.OTHER_USER
+
+    # --- Networks on which the node does not belong -----------------------------------
+
+    def is_welcome(self, peer: Address) -> bool:
+        """Return whether a peer may get more than pings and acks, whoever it is."""
+        if self.homes is None or self.is_own(peer.host):
+            return True
+        local = self.homes.route(peer.host)
+        if local is None:
+            # A process that is out of descriptors cannot look up routes.
+            return self.cluster.live_since(peer) is not None
+        if local in self.homes.addresses:
+            return True
+        # Docker creates its networks on demand, and they go wherever this host goes.
+        if self._bridges is None:
+            self._bridges = bridge_hosts()
+        is_seed = any(seed.host == peer.host for seed in self.cluster.seeds())
+        return is_seed or local in self._bridges
+
+    def check_host(
+        self,
+        source: Address,
+        *,
+        key: AuthorKey | None = None,
+        nodes: Iterable[NodeState] = (),
+    ) -> Refusal | None:
         """
-        Check a caller that has passed ``allows`` and wants more than an ack.
-
-        Its address proves nothing, because on another network a stranger may have a
-        member's address.
+        Check a caller that wants more than an ack.
 
         Args:
-            host: The caller's address.
-            names: The caller's name, or those of all the members that it knows.
+            source: The caller's address.
+            key: The identity that the caller has proven, if any.
+            nodes: The caller's member list, if it has sent one.
         """
-        if not self.is_unconfirmed(host):
-            return True
-        if self._remembered.isdisjoint(names):
-            self._ignored.put(host, self._now())
-            return False
-        self.stop_waiting()
-        return True
+        if self.is_welcome(source):
+            return None
+        is_member = key is not None and self.cluster.has_member(key)
+        if is_member or self.cluster.has_any_of(nodes):
+            self.met_cluster(source.host)
+            return None
+        self._ignore(Refusal.NEWCOMER, source.host)
+        return Refusal.NEWCOMER
+
+    def met_cluster(self, host: str) -> None:
+        """Record that a seed or a known member has answered or called from a host."""
+        # A member on this host moves with it, and says nothing about the network.
+        if self.homes is not None and not self.is_own(host):
+            self.homes.add_route_to(host)
 
     # --- Reporting --------------------------------------------------------------------
 
     def problems(self) -> Iterator[Problem]:
-        """Name the hosts that have recently been ignored, with the reason."""
+        """Name the hosts and users that have recently been ignored, with the reason."""
         now = self._now()
-        hosts_by_reason: dict[str, list[str]] = {}
-        for host, ignored_at in self._ignored.items():
-            if abs(now - ignored_at) < WARNING_TTL:
-                reason = UNKNOWN_REASON if is_private(host) else PUBLIC_REASON
-                hosts_by_reason.setdefault(reason, []).append(host)
-        for reason, hosts in hosts_by_reason.items():
-            yield warnings.HOSTS_IGNORED.problem(
-                f"ignoring {list_names(hosts)}, because {reason}",
-                subject="public" if reason == PUBLIC_REASON else "unknown",
-            )
+        ignored: dict[Refusal, list[str]] = {}
+        for (refusal, peer), ignored_at in self._ignored.items():
+            if abs(now - ignored_at) < WARNING_TTL and self._still_holds(refusal, peer):
+                ignored.setdefault(refusal, []).append(peer)
+        for refusal, peers in ignored.items():
+            text = f"ignoring {list_names(peers)}, because {REASONS[refusal]}"
+            if refusal is Refusal.NEWCOMER:
+                yield warnings.NEWCOMERS_REFUSED.problem(text)
+            else:
+                yield warnings.HOSTS_IGNORED.problem(text, subject=refusal.value)
+
+    def _ignore(self, refusal: Refusal, peer: str) -> None:
+        self._ignored.put((refusal, peer), self._now())
+
+    def _still_holds(self, refusal: Refusal, peer: str) -> bool:
+        if refusal is not Refusal.NEWCOMER or self.homes is None:
+            return True
+        # The host may have left that network, or may have met its cluster there.
+        is_nearby = self.homes.route(peer) is not None
+        return is_nearby and not self.is_welcome(Address(peer, 0))
 
 
 @cache_per_member(len)

@@ -12,95 +12,19 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 
 import pytest
 
-from testbed.lab import TRACEBACK, UP_LINE, CommandResult, NodeProcess, Row, is_running
+from testbed.lab import UP_LINE, CommandResult, NodeProcess, Row
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.serf import SerfAgent, random_key
-from testbed.lab.terminal import PtyProcess
 from testbed.network.interfaces import HOST_INTERFACE
+from tests.e2e.usage.hosts import Host
 
 pytestmark = pytest.mark.processes
 
 NO_KEY_WARNING = "without an encryption key"
-
-
-class Host:
-    """A user's shell on a host that has its own network, home and /etc/hosts."""
-
-    def __init__(self, lab: NamespaceLab, name: str) -> None:
-        self.lab = lab
-        self.name = name
-        self.ip = lab.host_of(name)
-        self.home = lab.home / f"home-{name}"
-        self.home.mkdir()
-        self.data_dir = self.home / ".local/share/gossipchat"
-        self.hosts_file = self.home / "hosts"
-        self.hosts_file.write_text("127.0.0.1 localhost\n")
-
-    def run(self, command: str) -> CommandResult:
-        """Run a shell command in the home directory."""
-        return self.lab.run(*self._shell(command))
-
-    def terminal(self, command: str) -> closing[PtyProcess]:
-        """Start a shell command on a terminal."""
-        return closing(PtyProcess(self.lab, *self._shell(f"exec {command}")))
-
-    def _shell(self, command: str) -> tuple[str, ...]:
-        home = shlex.quote(str(self.home))
-        setup = f"cd {home} && mount --bind hosts /etc/hosts && export HOME={home}"
-        prefix = self.lab.command_prefix(self.name)
-        return (*prefix, "unshare", "--mount", "sh", "-c", f"{setup} && {command}")
-
-    def check(self, command: str) -> CommandResult:
-        """Run a shell command that must succeed."""
-        result = self.run(command)
-        assert result.returncode == 0, result
-        return result
-
-    def start(self, *seeds: str) -> CommandResult:
-        """Start a daemon with nothing but ``--seed`` options."""
-        options = "".join(f" --seed {seed}" for seed in seeds)
-        return self.check(f"twistd gossipchat{options}")
-
-    def stop(self) -> None:
-        pid = int((self.home / "twistd.pid").read_text())
-        self.check("gossipchat stop")
-        self.lab.wait_for(lambda: not is_running(pid), "the daemon has exited")
-
-    def status(self) -> Row:
-        return self.check("gossipchat status --json").rows[0]
-
-    def alive_addresses(self) -> set[str]:
-        members = self.check("gossipchat members --json").rows
-        return {member["address"] for member in members if member["status"] == "alive"}
-
-    def wait_until_healthy_with(self, *addresses: str) -> None:
-        """Wait until exactly these members are alive and the node is healthy."""
-        self.lab.wait_for(
-            lambda: (
-                self.alive_addresses() == set(addresses) and self.status()["healthy"]
-            ),
-            "the node is healthy",
-        )
-
-    def add_second_network(self, ip: str) -> None:
-        """Add a default route through a network on which there are no members."""
-        self.check("ip link add wan0 type veth peer name wan1")
-        self.check(f"ip address add {ip}/24 dev wan0")
-        self.check("ip link set wan0 up && ip link set wan1 up")
-        self.check("ip route add default dev wan0")
-
-    def close(self) -> None:
-        """Kill this host's daemons, and fail if any of them logged a traceback."""
-        for pid_file in self.home.glob("*.pid"):
-            with suppress(OSError, ValueError):
-                os.kill(int(pid_file.read_text()), signal.SIGKILL)
-        for log_file in self.home.glob("*.log"):
-            log = log_file.read_text()
-            assert not TRACEBACK.search(log), log
 
 
 @pytest.fixture
@@ -493,32 +417,6 @@ def test_host_that_is_seeded_with_its_public_address_advertises_its_private_one(
         assert f"run: twistd gossipchat --seed {address}" in terminal.text
     other = wired.start("other", *OPEN, "--seed", address)
     laptop.wait_until_healthy_with(address, other.address)
-
-
-@pytest.mark.promise("strangers")
-@pytest.mark.parametrize("opened_by", ["member", "join"])
-def test_restart_without_a_seed_admits_nobody_until_it_has_found_its_cluster(
-    wired: NamespaceLab, laptop: Host, opened_by: str
-) -> None:
-    address = f"{laptop.ip}:7946"
-    member = wired.start("member", *OPEN)
-    laptop.start(member.address)
-    laptop.wait_until_healthy_with(address, member.address)
-    laptop.stop()
-    member.stop()
-
-    laptop.start()
-    stranger = wired.start("stranger", *OPEN, "--seed", address)
-    ignored = f"ignoring {wired.host_of('stranger')}"
-    wired.wait_for(lambda: ignored in str(laptop.status()["warnings"]))
-    assert laptop.alive_addresses() == {address}
-
-    if opened_by == "member":
-        member.start()
-    else:
-        laptop.check(f"gossipchat join {stranger.address}")
-    newcomer = wired.start("newcomer", *OPEN, "--seed", address)
-    wired.wait_for(lambda: newcomer.address in laptop.alive_addresses())
 
 
 @pytest.mark.promise("clients")

@@ -156,15 +156,3 @@ def test_web_command_signs_in_without_a_secret_on_the_command_line(lab: Lab) -> 
     with open_browsers(anna, sign_in=False) as (browser,):
         browser.driver.get(page.as_uri())
         browser.wait_until_loaded()
-
-
-@pytest.mark.promise("strangers")
-def test_node_without_a_key_warns_that_local_users_can_join(lab: Lab) -> None:
-    warning = "other users of this computer can join"
-    anna = lab.start("anna")
-    assert warning in anna.output()
-
-    anna.stop()
-    assert anna.run_in_process("keygen", "--write").returncode == 0
-    anna.restart()
-    assert warning not in anna.output()

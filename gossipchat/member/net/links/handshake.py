@@ -24,6 +24,7 @@ from gossipchat.gossip.wire.frames import (
 )
 from gossipchat.member.net.connections import NetContext, team_key
 from gossipchat.member.net.tls_screen import LINK_CIPHER_SUITE, LinkScreen
+from gossipchat.member.net.trust import EXPLANATIONS
 
 LINK_VERSION = 9
 """The version of the link protocol, which is sent in the hello frame."""
@@ -46,6 +47,10 @@ MISMATCHES = {
         " add this node as a server"
     ),
     "no team": "is not in a team: it is alone or belongs to a shared-key cluster",
+    **{
+        refusal.value: f"rejected the link: {explanation}"
+        for refusal, explanation in EXPLANATIONS.items()
+    },
 }
 """Maps each reason for rejecting a hello frame to a description of the rejecting node,
 for use in error messages."""

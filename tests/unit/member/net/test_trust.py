@@ -3,8 +3,10 @@
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.base.types import NodeName
-from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Scope, Trust
+from gossipchat.base.types import Address
+from gossipchat.member.net.homes import MAX_FORMER_HOMES, Homes
+from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Refusal, Trust
+from tests.acquaintances import FakeAcquaintances
 
 OWN = "198.51.100.1"
 
@@ -21,8 +23,12 @@ PUBLIC = """
 """
 
 
-def make_trust(clock: Clock, scope: Scope = Scope.PRIVATE_NETWORK) -> Trust:
-    return Trust(scope, clock.seconds, lambda: frozenset([OWN]))
+def make_trust(clock: Clock, *, trusts_everyone: bool = False) -> Trust:
+    return Trust(
+        clock.seconds,
+        trusts_everyone=trusts_everyone,
+        list_own_hosts=lambda: frozenset([OWN]),
+    )
 
 
 def details(trust: Trust) -> list[str]:
@@ -48,13 +54,17 @@ def test_public_address_is_refused_and_named_for_a_while(host: str) -> None:
     assert detail.startswith(f"ignoring {host}, ")
     clock.advance(WARNING_TTL)
     assert details(trust) == []
-    assert make_trust(clock, Scope.EVERYONE).allows(host)
+    assert make_trust(clock, trusts_everyone=True).allows(host)
 
 
 def test_address_that_the_host_has_lost_is_no_longer_trusted() -> None:
     clock = Clock()
     addresses = {OWN}
-    trust = Trust(Scope.PRIVATE_NETWORK, clock.seconds, lambda: frozenset(addresses))
+    trust = Trust(
+        clock.seconds,
+        trusts_everyone=False,
+        list_own_hosts=lambda: frozenset(addresses),
+    )
     assert trust.allows(OWN)
 
     addresses.clear()
@@ -63,27 +73,69 @@ def test_address_that_the_host_has_lost_is_no_longer_trusted() -> None:
     assert not trust.allows(OWN)
 
 
-def test_waiting_node_admits_other_hosts_once_one_names_a_remembered_member() -> None:
+OFFICE = Address("10.0.0.1", 7946)
+GUEST = Address("192.168.1.9", 7946)
+NEIGHBOR = Address("192.168.1.10", 7946)
+ROUTES = {
+    OFFICE.host: "10.0.0.2",
+    **dict.fromkeys([GUEST.host, NEIGHBOR.host, OWN], "192.168.1.2"),
+}
+
+
+def make_visitor(cluster: FakeAcquaintances) -> Trust:
+    """Return the trust of a node that belongs only on the office's network."""
     trust = make_trust(Clock())
-    ben = NodeName("ben")
-    stranger = NodeName("stranger")
-    trust.wait_for([ben])
+    trust.cluster = cluster
+    trust.homes = Homes(["10.0.0.2"], ROUTES.get, frozenset)
+    return trust
 
-    assert trust.admits("127.0.0.1", [ben])
-    assert trust.admits(OWN, [stranger])
-    assert not trust.admits("10.0.0.3", [stranger])
-    assert "10.0.0.3" in details(trust)[0]
 
-    assert trust.admits("10.0.0.2", [stranger, ben])
-    assert trust.admits("10.0.0.3", [stranger])
+@pytest.mark.promise("strangers")
+def test_caller_is_judged_by_the_local_address_that_routes_to_it() -> None:
+    trust = make_visitor(FakeAcquaintances())
+
+    assert trust.check_host(OFFICE) is None
+    assert trust.check_host(Address("127.0.0.1", 1)) is None
+    assert trust.check_host(GUEST) is Refusal.NEWCOMER
+    assert GUEST.host in details(trust)[0]
+
+    trust.met_cluster(GUEST.host)
     assert details(trust) == []
-    assert not trust.allows("203.0.113.1")
+    assert trust.check_host(GUEST) is None
 
 
-def test_node_that_trusts_everyone_never_waits() -> None:
-    trust = make_trust(Clock(), Scope.EVERYONE)
+@pytest.mark.promise("strangers")
+def test_seed_is_admitted_anywhere_but_its_neighbors_are_not() -> None:
+    trust = make_visitor(FakeAcquaintances(seed_addresses=[GUEST]))
 
-    trust.wait_for([])
-    assert trust.admits("10.0.0.2", [])
-    trust.stop_waiting()
-    assert trust.allows("203.0.113.1")
+    assert trust.check_host(Address(GUEST.host, 40_000)) is None
+    assert trust.check_host(NEIGHBOR) is Refusal.NEWCOMER
+
+
+@pytest.mark.promise("strangers")
+def test_member_on_this_host_says_nothing_about_the_network() -> None:
+    trust = make_visitor(FakeAcquaintances())
+
+    trust.met_cluster(OWN)
+
+    assert trust.check_host(NEIGHBOR) is Refusal.NEWCOMER
+
+
+def test_live_member_is_heard_while_routes_cannot_be_looked_up() -> None:
+    member = Address("10.9.9.9", 7946)
+    trust = make_visitor(FakeAcquaintances(live={member: 0.0}))
+
+    assert trust.allows_datagram_from(member)
+    assert not trust.allows_datagram_from(Address("10.9.9.8", 7946))
+
+
+def test_only_the_latest_homes_are_kept_besides_the_current_addresses() -> None:
+    current = frozenset(f"10.0.{number}.1" for number in range(3 * MAX_FORMER_HOMES))
+    homes = Homes([], route=lambda host: host, list_own_hosts=lambda: current)
+    visited = [f"10.1.{number}.1" for number in range(3 * MAX_FORMER_HOMES)]
+
+    homes.add_current()
+    for address in visited:
+        homes.add_route_to(address)
+
+    assert homes.addresses == [*sorted(current), *visited[-MAX_FORMER_HOMES - 1 :]]

@@ -26,7 +26,7 @@ const MAX_ROWS = 20;
 const MAX_PREVIEW_LENGTH = 200;
 
 /** Tags that gossipchat sets for its own use. */
-const INTERNAL_TAGS = ["gc", "gc-route", "gc-run"];
+const INTERNAL_TAGS = ["gc", "gc-open", "gc-route", "gc-run"];
 
 /** @param {{banner: unknown}} props */
 export function NetworkPanel({ banner }) {
