@@ -14,7 +14,7 @@ That covers each protocol above it, and the addresses that it learns by gossip.
 """
 
 import ipaddress
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from math import inf
 from typing import Protocol
@@ -242,15 +242,14 @@ class Trust:
         # Docker creates its networks on demand, and they go wherever this host goes.
         if self._bridges is None:
             self._bridges = bridge_hosts()
-        is_seed = any(seed.host == peer.host for seed in self.cluster.seeds())
-        return is_seed or local in self._bridges
+        return local in self._bridges or peer in self.cluster.seeds()
 
     def check_host(
         self,
         source: Address,
         *,
         key: AuthorKey | None = None,
-        nodes: Iterable[NodeState] = (),
+        nodes: Sequence[NodeState] = (),
     ) -> Refusal | None:
         """
         Check a caller that wants more than an ack.
@@ -263,7 +262,10 @@ class Trust:
         if self.is_welcome(source):
             return None
         is_member = key is not None and self.cluster.has_member(key)
-        if is_member or self.cluster.has_any_of(nodes):
+        # A seed calls from another port, and lists the one on which it listens.
+        seeds = {seed for seed in self.cluster.seeds() if seed.host == source.host}
+        is_seed = any(node.address in seeds for node in nodes)
+        if is_member or is_seed or self.cluster.has_any_of(nodes):
             self.met_cluster(source.host)
             return None
         self._ignore(Refusal.NEWCOMER, source.host)

@@ -53,7 +53,7 @@ def test_node_without_chat_rejects_say_and_stores_no_messages(lab: Lab) -> None:
     )
     for node in no_chat_nodes:
         files = {path.name: path.stat().st_size for path in node.data_dir.iterdir()}
-        saved = {"identity.json", "members.json", "outages.json"}
+        saved = {"homes.json", "identity.json", "members.json", "outages.json"}
         assert set(files) == {"lock", "api.sock", *saved}
         assert sum(files.values()) < 10_000
 

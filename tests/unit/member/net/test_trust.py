@@ -3,7 +3,8 @@
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, NodeName
+from gossipchat.gossip.wire.memberlist import OUR_VSN, NodeState, State
 from gossipchat.member.net.homes import MAX_FORMER_HOMES, Homes
 from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Refusal, Trust
 from tests.acquaintances import FakeAcquaintances
@@ -105,11 +106,25 @@ def test_caller_is_judged_by_the_local_address_that_routes_to_it() -> None:
 
 
 @pytest.mark.promise("strangers")
-def test_seed_is_admitted_anywhere_but_its_neighbors_are_not() -> None:
+def test_seed_is_admitted_anywhere_but_another_node_on_its_host_is_not() -> None:
     trust = make_visitor(FakeAcquaintances(seed_addresses=[GUEST]))
+    caller = Address(GUEST.host, 40_000)
 
-    assert trust.check_host(Address(GUEST.host, 40_000)) is None
-    assert trust.check_host(NEIGHBOR) is Refusal.NEWCOMER
+    def listing(address: Address) -> list[NodeState]:
+        node = NodeState(
+            name=NodeName("caller"),
+            address=address,
+            meta=b"",
+            incarnation=1,
+            state=State.ALIVE,
+            vsn=OUR_VSN,
+        )
+        return [node]
+
+    assert trust.allows_datagram_from(GUEST)
+    assert trust.check_host(caller, nodes=listing(Address(GUEST.host, 7947)))
+    assert trust.check_host(NEIGHBOR, nodes=listing(GUEST))
+    assert trust.check_host(caller, nodes=listing(GUEST)) is None
 
 
 @pytest.mark.promise("strangers")
