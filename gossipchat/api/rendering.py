@@ -220,6 +220,7 @@ class MessageRenderer:
             is_new_holder=sender.is_new_holder_for(view.id),
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),
+            is_damaged=message.is_damaged,
             hidden_by=self._nick_of(message.hidden_by) if message.hidden_by else "",
             pinned_by=self._nick_of(message.pinned_by) if message.pinned_by else "",
             reactions=self._reactions(message),

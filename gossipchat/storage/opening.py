@@ -103,6 +103,7 @@ def _load_state(
     )
     state = startup.read_state(connection, wall_ms, last_n=next_n - 1)
     connection.execute("COMMIT")
+    _add_checksums_table(connection)
     # Release 1.0.0 does not create these indexes. Queries are only slower without them,
     # so a full disk must not stop the node here.
     with suppress(sqlite3.DatabaseError):
@@ -119,4 +120,14 @@ def _load_state(
         state=state,
         indexed_up_to=search.indexed_up_to(connection),
         has_traces=bool(get_mark(connection, "unerased")),
+    )
+
+
+def _add_checksums_table(connection: sqlite3.Connection) -> None:
+    """Add the table to an earlier release's database. It starts empty."""
+    if fetch_value(connection, "SELECT 1 FROM sqlite_schema WHERE name = 'checksums'"):
+        return
+    connection.executescript(
+        f"BEGIN IMMEDIATE; {database.CHECKSUMS_SCHEMA}"
+        " REPLACE INTO marks SELECT 'unchecked', max(n) FROM entries; COMMIT"
     )

@@ -1,15 +1,16 @@
 """
 Detect corruption in the database and recover from it.
 
-There are two kinds of corruption:
+There are three kinds of corruption:
 
 - **The file is inconsistent.** A query that runs into this marks the database, and at
   the next startup ``move_aside`` renames the file, which is never deleted, and creates
   a new database. While the node runs, ``salvage`` reads the intact batches from the old
   file, and replication fetches the rest.
 - **A byte inside a batch has changed.** This is noticed when the batch is read (see
-  ``batch_rows``). The batch is then fetched again instead of being sent. The messages
-  that were derived from it are left as they are.
+  ``batch_rows``). The batch is then fetched again instead of being sent.
+- **A byte inside a message's row has changed.** This is noticed when the row is read,
+  and the row is derived from its batch again (see ``originals``).
 """
 
 import errno

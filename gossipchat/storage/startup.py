@@ -95,6 +95,7 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
     members = list(read_facts(database, PersistMember))
     counters = read_facts(database, PersistCounter)
     feeds = {feed.id: feed for feed in read_feeds(database)}
+    private_rooms = read_summaries(database)  # This can leave rooms to be checked.
     rooms_checked = read_rooms_checked(database)
     return StoredState(
         feeds=feeds,
@@ -117,7 +118,7 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
         learned_floors=read_learned_floors(database),
         is_fetching_history=is_fetching_history(database),
         last_broadcast=BroadcastTable(database).last_position(),
-        private_rooms=read_summaries(database),
+        private_rooms=private_rooms,
         room_source=RoomRecords(database),
         rooms_checked=rooms_checked,
         has_unchecked_rooms=has_unchecked_rooms(database, rooms_checked),

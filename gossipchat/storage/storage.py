@@ -24,6 +24,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from gossipchat.base.errors import (
+    DecodeError,
     GossipChatError,
     PositionError,
     RefusedError,
@@ -45,6 +46,7 @@ from gossipchat.storage.decoders import prepare_decoding
 from gossipchat.storage.engine import database, reserve
 from gossipchat.storage.engine.database import set_mark
 from gossipchat.storage.log import local_feed
+from gossipchat.storage.messages.originals import Keys
 from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.messages.search import INDEX_STEP
 from gossipchat.storage.opening import OpenedDatabase, open_or_replace
@@ -177,13 +179,19 @@ class Storage:
             raise to_storage_error(exc, self.path) from exc
         reserve.refill(self.path)
         # Invalid UTF-8 in one corrupt row must not make a whole page unreadable.
-        self.reader.database.text_factory = lambda text: text.decode(errors="replace")
+        for connection in (self.reader.database, self._connection):
+            connection.text_factory = lambda text: text.decode(errors="replace")
 
         self._is_open = True
         self._start_thread("storage-writer", self._run_writer)
         self._start_thread("storage-reader", self._run_reader)
         rooms = RoomRecords(self._chat_connection, self._diagnose_read_error)
         return replace(opened.state, room_source=rooms)
+
+    def use_keys(self, keys: Keys) -> None:
+        """Provide what is needed to compare messages with their signed entries."""
+        self.reader.keys = keys
+        self._tables.messages.keys = keys
 
     def close(self) -> None:
         """Finish all queued jobs, stop the threads and checkpoint. This blocks."""
@@ -460,12 +468,28 @@ class Storage:
             except Exception as exc:
                 # Every job needs a result, or its caller would hang.
                 result = self._diagnose_read_error(exc)
+            self._queue_repairs()
             job.done(result)
+
+    def _queue_repairs(self) -> None:
+        """Pass on what the last query has learned by comparing rows with batches."""
+        verified = self.reader.verified
+        damaged = self.reader.damaged
+        if not verified and not damaged:
+            return
+        self.reader.verified = {}
+        self.reader.damaged = set()
+        # The next query finds the same, so nothing is lost by skipping the writes.
+        if self.transactions.failure or self.transactions.corruption:
+            return
+        self._queue_write(partial(self._tables.messages.save_checksums, verified))
+        if damaged:
+            self._queue_write(partial(self._tables.messages.repair, damaged))
 
     def _diagnose_read_error(self, exc: Exception) -> StorageError:
         """Convert a failed query into an error that names the most likely cause."""
         is_corrupt = error_code(exc) == sqlite3.SQLITE_CORRUPT
-        if is_corrupt or isinstance(exc, StorageCorruptError):
+        if is_corrupt or isinstance(exc, StorageCorruptError | DecodeError):
             # SQLite also reports corruption when the disk cannot read a page. Read the
             # whole file once to tell the two cases apart.
             if self._is_file_readable is None:

@@ -74,6 +74,11 @@ _EDITS = (
         "return (Vote if emoji == later.VOTE else Reaction)(",
     ),
     ("api/requests/commands.py", 'PINS = "pins"', 'PINS = "gallery"'),
+    (
+        "storage/engine/database.py",
+        "CREATE TABLE marks ",
+        "CREATE TABLE later (n); CREATE TABLE marks ",
+    ),
     ("chat/model/spans.py", 'tag="strikethrough"', 'tag="spoiler"'),
     ("chat/model/alerts.py", 'BOLD = "bold"', 'BOLD = "loud"'),
     ("gossip/routing/directory.py", '{self.site:x}"', '{self.site:x} later"'),

@@ -175,6 +175,33 @@ def test_shared_key_cluster_can_read_stored_release_fixtures_twenty_years_later(
     assert not agent.log_lines("cannot read")
 
 
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("name", ["desktop", "sam"])
+def test_upgrade_repairs_earlier_damage_instead_of_giving_it_a_checksum(
+    lab: Lab, release: Release, name: str
+) -> None:
+    """Nobody reads the messages, so the node has to find the damage by itself."""
+    set_clocks(lab, release, HOUR, name)
+    path = release.unpack(name, lab.home) / "gossipchat.db"
+    contents = "SELECT n, wall, sender, kind, text, body, spans FROM entries"
+    unchecked = (
+        "SELECT n FROM entries WHERE NOT erased EXCEPT SELECT entry FROM checksums"
+    )
+
+    def query(statement: str) -> list[object]:
+        with closing(connect(path)) as database:
+            return database.execute(statement).fetchall()
+
+    intact = query(contents)
+    assert query("UPDATE entries SET text = text || '!' WHERE text != '' RETURNING n")
+
+    node = lab.start(name)
+    lab.wait_for(lambda: not query(unchecked), "every message has been checked")
+
+    assert query(contents) == intact
+    assert_recorded_contents(node, release)
+
+
 @pytest.mark.parametrize(
     ("name", "version", "writer"),
     [

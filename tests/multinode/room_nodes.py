@@ -44,6 +44,7 @@ from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Load, Loaded, Salvaged
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.storage import startup
+from gossipchat.storage.messages.originals import Keys
 from gossipchat.storage.messages.pages import read_history
 from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.writing import revisions
@@ -179,6 +180,9 @@ class Node:
             person=self._person,
             members=self.member_list.view,
         )
+        keys = Keys(self.chat.people.devices, self.chat.local_devices)
+        self.reader.keys = keys
+        self.tables.messages.keys = keys
         self.feed(effects.Started())
         if self.roster is not None:
             self.feed(*self._validity_reports(self.log.handle(effects.Started(), 0)))

@@ -163,6 +163,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     redacted: Provisional[bool] = False
     """Whether the message was deleted by its sender, hidden by an admin, or
     invalidated by its sender's removal."""
+    is_damaged: Provisional[bool] = False
+    """Whether the message is damaged on this node's disk. A notice then replaces its
+    text, until another member has supplied a copy."""
     hidden_by: str = ""
     """The current nick of the admin who hid the message, if it is hidden."""
     pinned_by: str = ""

@@ -136,6 +136,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     edited: bool = False
     redacted: bool = False
     """Whether the message has been deleted or hidden. Its text is then empty."""
+    is_damaged: bool = False
+    """Whether a notice has replaced the text, because it is damaged on disk."""
     hidden_by: PersonId | None = None
     """The admin who hid the message, unless its sender has also deleted it."""
     pinned_by: PersonId | None = None
@@ -200,10 +202,14 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return is_stale and self.is_alert
 
     @property
+    def sender_ms(self) -> int:
+        """The sender's wall time, whether it is plausible or not."""
+        return self.wall_ms if self.claimed_ms is None else self.claimed_ms
+
+    @property
     def change_id(self) -> bytes:
         """The ID by which a later change to the same rule names this message."""
-        wall_ms = self.wall_ms if self.claimed_ms is None else self.claimed_ms
-        return change_id(self.id, self.order_key, wall_ms)
+        return change_id(self.id, self.order_key, self.sender_ms)
 
     @property
     def target(self) -> Reference | None:

@@ -85,6 +85,8 @@ class InvitedTopic(Struct, frozen=True, kw_only=True, omit_defaults=True):
     order_key: int = 0
     """The order key of the invitation."""
     text: str = ""
+    checksum: int = 0
+    """The CRC-32 of the text, which shows damage on disk."""
 
 
 class Continuation(Struct, frozen=True, kw_only=True):

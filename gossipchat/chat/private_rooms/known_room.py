@@ -5,6 +5,7 @@ from functools import cached_property
 from itertools import islice
 from math import ceil
 from typing import Annotated
+from zlib import crc32
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
@@ -343,9 +344,11 @@ class KnownRoom:
             if self.statements[self.snapshots[record].by].membership
             == invitation.membership
         ]
+        text = max((snapshot.topic for snapshot in snapshots), default="")
         return InvitedTopic(
             order_key=invitation.terms.order_key,
-            text=max((snapshot.topic for snapshot in snapshots), default=""),
+            text=text,
+            checksum=crc32(text.encode()),
         )
 
     def _invitation_of(self, grant: RoomStatement) -> RoomStatement:

@@ -29,7 +29,7 @@ APPLICATION_ID = 0x67636874
 
 SCHEMA_VERSION = 35
 """The value of ``PRAGMA user_version``. A change to the schema, or to the encoding of a
-column, must increment it."""
+column, must increment it, unless earlier releases can safely ignore the change."""
 
 MIN_SQLITE_VERSION = (3, 37)
 """The first version of SQLite that supports STRICT tables."""
@@ -254,6 +254,20 @@ OPTIONAL_INDEXES = f"""
 """
 """The indexes that a database may lack, so that no query may name them."""
 
+CHECKSUMS_SCHEMA = """
+    -- The rows of entries that are known to match their signed entries. See originals.
+    -- Releases before 1.2.0 ignore this table, and their rows are checked later.
+    CREATE TABLE checksums (
+        entry INTEGER PRIMARY KEY ON CONFLICT REPLACE,  -- an arrival number
+        checksum INTEGER NOT NULL  -- see rows.checksum_of
+    ) STRICT;
+    -- A short text could be guessed from its checksum.
+    CREATE TRIGGER checksum_deleted AFTER DELETE ON entries
+        BEGIN DELETE FROM checksums WHERE entry = old.n; END;
+    CREATE TRIGGER checksum_erased AFTER UPDATE OF erased ON entries
+        BEGIN DELETE FROM checksums WHERE entry = old.n; END;
+"""
+
 # Epochs and order keys (order_key) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
@@ -395,6 +409,7 @@ SCHEMA = f"""
     CREATE INDEX all_news ON entries (news_number) WHERE news_number != 0;
     CREATE INDEX news ON entries (conversation, news_number) WHERE news_number != 0;
 
+    {CHECKSUMS_SCHEMA}
     {NEWS_SCHEMA}
 
     -- The devices that were unreachable in each outage. The record is an Absence.
@@ -817,6 +832,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``alarms``: how often a changed marker file has ended the local feed.
     - ``rooms``: how far chat has checked the private rooms, as MessagePack.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
+    - ``unchecked``: the last of the rows from an earlier release that await a checksum.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``loss``: how data was lost, until the node has recovered. See ``repair.Loss``.
     - ``unerased``: set while deleted text may still be present in the files.

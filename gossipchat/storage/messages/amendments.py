@@ -576,7 +576,13 @@ def _latest_edit(
 def _with_text_of(message: ChatMessage, edit: ChatMessage) -> ChatMessage:
     mentions = edit.body.mentions if isinstance(edit.body, Edit) else {}
     body = replace(message.body, text=edit.text, mentions=mentions)
-    return replace(message, body=body, formatting=edit.formatting, edited=True)
+    return replace(
+        message,
+        body=body,
+        formatting=edit.formatting,
+        edited=True,
+        is_damaged=message.is_damaged or edit.is_damaged,
+    )
 
 
 def _group_reactions(

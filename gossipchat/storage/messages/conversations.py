@@ -67,9 +67,7 @@ def summarize_conversations(reader: Reader, scope: Scope) -> list[ConversationSu
     has_text = kind_in(HISTORY_KINDS)
     rows = reader.database.execute(
         f"""
-        SELECT name,
-            (SELECT substr(text, 1, {MAX_LISTED_TOPIC_CHARACTERS})
-             FROM entries WHERE n = {_TOPIC_NUMBER}),
+        SELECT name, {_TOPIC_NUMBER},
             (SELECT n FROM entries {in_conversation}
              AND {has_text} ORDER BY n DESC LIMIT 1),
             (SELECT wall FROM entries INDEXED BY entries_by_order {in_conversation}
@@ -83,15 +81,21 @@ def summarize_conversations(reader: Reader, scope: Scope) -> list[ConversationSu
         ) ORDER BY id
         """,
         parameters,
-    )
+    ).fetchall()
+    numbers = [topic_n for _, topic_n, _, _ in rows if topic_n]
+    is_listed = "n IN (SELECT value FROM json_each(:numbers))"
+    topics = {
+        topic.n: topic.text[:MAX_LISTED_TOPIC_CHARACTERS]
+        for topic in reader.select(is_listed, len(numbers), numbers=json.dumps(numbers))
+    }
     summaries = [
         ConversationSummary(
             conversation=conversation_from_id(name),
-            topic=topic or "",
+            topic=topics.get(topic_n, ""),
             newest=newest or 0,
             last_ms=last_ms,
         )
-        for name, topic, newest, last_ms in rows
+        for name, topic_n, newest, last_ms in rows
     ]
     for summary in summaries:
         if isinstance(summary.conversation, DirectConversation):

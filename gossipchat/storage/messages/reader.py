@@ -8,14 +8,15 @@ functions in modules such as ``pages``, ``amendments`` and ``search``.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.system.database_errors import corruption_error
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, Reference
+from gossipchat.chat.core.deletions import without_content
 from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.model.bodies import Edit, Written
 from gossipchat.chat.model.entries import try_decode
@@ -35,7 +36,13 @@ from gossipchat.storage.log.batch_rows import (
     describe_corruption,
     parse_batch,
 )
-from gossipchat.storage.messages.rows import message_from_row, select_messages
+from gossipchat.storage.messages.originals import Keys, Originals
+from gossipchat.storage.messages.rows import (
+    as_damaged,
+    message_from_row,
+    row_checksum,
+    select_messages,
+)
 from gossipchat.storage.messages.scopes import (
     PartialRoom,
     Scope,
@@ -75,13 +82,20 @@ class Reader:
     empty result.
 
     Attributes:
-        on_corruption: Called for each corrupt batch that ``batches`` skips.
+        on_corruption: Called for each corrupt batch that a query comes across.
+        keys: Decode the signed entries with which rows are compared.
+        verified: The checksums of the rows that were found to match their signed
+            entries, by arrival number. ``Storage`` saves them after each query.
+        damaged: The arrival numbers of the rows that do not match, which it repairs.
     """
 
     def __init__(self, database: sqlite3.Connection, path: Path) -> None:
         self.database = database
         self.path = path
         self.on_corruption: Callable[[CorruptionFound], None] = lambda _: None
+        self.keys: Keys | None = None
+        self.verified: dict[int, int] = {}
+        self.damaged: set[int] = set()
         self.people_in_results: set[PersonId] = set()
         """The people whom the results of the current query refer to."""
         self._shared = SharedResults(database, self.people_in_results)
@@ -113,6 +127,8 @@ class Reader:
         """
         Yield the entries that match an SQL condition, without applying amendments.
 
+        Read a message's content only through this method, which checks it for damage.
+
         Args:
             where: The WHERE clause, optionally followed by an ORDER BY clause.
             limit: The maximum number of entries.
@@ -121,10 +137,38 @@ class Reader:
         """
         query = f"{select_messages(index)} WHERE {where} LIMIT :limit"
         parameters["limit"] = max(limit, 0)
+        originals = None
         for row in self.database.execute(query, parameters):
             message = message_from_row(row)
+            if row[-1] != row_checksum(row):
+                originals = originals or Originals(
+                    self.database, self.keys, self.on_corruption
+                )
+                message = self._verify(row, message, originals)
             self.people_in_results.update(message.people)
             yield message
+
+    def _verify(
+        self, row: Sequence[Any], stored: ChatMessage, originals: Originals
+    ) -> ChatMessage:
+        """Return what to show for a row whose checksum is missing or wrong."""
+        has_checksum = row[-1] is not None
+        if stored.redacted and not stored.text and not has_checksum:
+            return without_content(stored)  # A deleted message keeps no checksum.
+        try:
+            signed = originals.restore(stored)
+        except DecodeError:
+            self.damaged.add(stored.n)
+            return as_damaged(stored)
+        if signed is None:
+            return as_damaged(stored) if has_checksum else stored
+        if signed.is_damaged:
+            return signed
+        if signed == stored:
+            self.verified[stored.n] = row_checksum(row)
+        else:
+            self.damaged.add(stored.n)
+        return signed
 
     def find_by_token(self, sender: PersonId, token: str) -> EntryId | None:
         """Return the ID of a local person's first message with an idempotency token."""

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 from functools import lru_cache
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -22,11 +23,14 @@ from msgspec.structs import replace
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.core.decoding import formatting_of
+from gossipchat.chat.core.deletions import empty_body
 from gossipchat.chat.model.bodies import (
     Addition,
     Body,
     Invitation,
+    Kick,
     LaterBody,
+    Reaction,
     Say,
     Void,
     WithText,
@@ -40,8 +44,14 @@ from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
-from gossipchat.storage.engine.database import EVERYONE, to_unsigned
+from gossipchat.storage.engine.database import EVERYONE, to_signed, to_unsigned
 from gossipchat.team.person import PersonId
+
+DAMAGED_TEXT = "[This text is damaged on disk]"
+"""The text of a damaged message. Unlike a flag, it reaches every client and quote."""
+
+_CHECKED_COLUMNS = slice(9, -1)
+"""The columns of ``select_messages`` that say who wrote what, when and where."""
 
 _BODY_DECODER: msgpack.Decoder[Body] = msgpack.Decoder(Body)
 _SPANS_DECODER: msgpack.Decoder[Spans] = msgpack.Decoder(Spans)
@@ -108,25 +118,30 @@ def select_messages(index: str | None = None) -> str:
     """
     entries = "entries" if index is None else f"entries INDEXED BY {index}"
     return f"""
-        SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap,
-            erased, name, sender, text, body, spans, claimed, news_number,
-            overtaken, outage, waited
+        SELECT n, epoch, signed, arrived, late, gap, news_number, overtaken, outage,
+            author, seq, order_key, wall, claimed, waited, erased, name, sender,
+            text, body, spans, checksum
         FROM {entries} CROSS JOIN feeds ON feeds.id = feed
         CROSS JOIN conversations ON conversations.id = conversation
+        LEFT JOIN checksums ON entry = n
     """
 
 
 def message_from_row(row: Sequence[Any]) -> ChatMessage:
     """
-    Convert a row of ``select_messages`` to a message.
+    Convert a row of ``select_messages`` to a message, without checking its checksum.
 
     Raises:
-        DecodeError: The row is corrupt.
+        DecodeError: The name of the row's conversation is corrupt.
     """
-    n, author, epoch, signed_epoch, seq, order_key, wall_ms, arrived_ms = row[:8]
-    late, gap, erased, conversation_id, sender, text, encoded_body, spans = row[8:16]
-    claimed_ms, news_number, overtaken, outage, waited_ms = row[16:]
-    body = body_from_columns(text, encoded_body, is_erased=bool(erased))
+    n, epoch, signed_epoch, arrived_ms, late, gap, news_number, overtaken = row[:8]
+    outage, author, seq, order_key, wall_ms, claimed_ms, waited_ms, erased = row[8:16]
+    conversation_id, sender, text, encoded_body, spans, _ = row[16:]
+    try:
+        body = body_from_columns(text, encoded_body, is_erased=bool(erased))
+        formatting = None if spans is None else _decode_spans(spans, body)
+    except DecodeError:
+        return as_damaged(message_from_row((*row[:-3], None, None, None)))
     return ChatMessage(
         n=n,
         id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
@@ -138,7 +153,7 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
         conversation=conversation_from_id(conversation_id),
         sender=sender,
         body=body,
-        formatting=None if spans is None else _decode_spans(spans, body),
+        formatting=formatting,
         news_number=news_number,
         is_overtaken=bool(overtaken),
         outage=outage,
@@ -147,6 +162,42 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
         fork=signed_epoch != epoch,
         redacted=bool(erased),
     )
+
+
+def checksum_of(message: ChatMessage, content: ContentColumns) -> int:
+    """Return the ``row_checksum`` of the row that a message is about to get."""
+    columns = (
+        message.id.author,
+        message.id.seq,
+        to_signed(message.order_key),
+        message.wall_ms,
+        message.claimed_ms,
+        message.waited_ms,
+        int(message.redacted),
+        message.conversation.id,
+        message.sender,
+        content.text,
+        content.body,
+        content.spans,
+    )
+    return crc32(msgpack.encode(columns))
+
+
+def row_checksum(row: Sequence[Any]) -> int:
+    """Compute the checksum that an intact row of ``select_messages`` ends with."""
+    return crc32(msgpack.encode(row[_CHECKED_COLUMNS]))
+
+
+def as_damaged(message: ChatMessage) -> ChatMessage:
+    """Return a message with a notice in place of everything that its sender wrote."""
+    body = empty_body(message.body)
+    if isinstance(body, WithText):
+        body = replace(body, text=DAMAGED_TEXT)
+    elif isinstance(body, Kick):
+        body = replace(body, reason=DAMAGED_TEXT)
+    elif isinstance(body, Reaction):
+        body = replace(body, emoji="\N{REPLACEMENT CHARACTER}")
+    return replace(message, body=body, formatting=None, is_damaged=True)
 
 
 def try_decode_message(encoded: bytes) -> ChatMessage | None:

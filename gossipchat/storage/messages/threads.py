@@ -92,7 +92,8 @@ def register_thread(
         """
         INSERT INTO threads VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)
         ON CONFLICT DO UPDATE
-        SET newest = max(newest, excluded.newest), changed = excluded.changed
+        SET newest = max(newest, excluded.newest),
+            changed = max(changed, excluded.changed)
         RETURNING id
         """,
         conversation_row,

@@ -175,7 +175,7 @@ class RoomKeyTables:
         if is_addressed_to_us(snapshot):
             add_room(self._database, room)
             return room
-        secret, _ = self._secret(room, key_hash)
+        secret, _ = read_shared_key(self._database, room, key_hash)
         return room if secret and self._unlock_snapshot(room, key_hash) else None
 
     def _number_changes(self, rooms: dict[bytes, bool]) -> Iterator[ChangedRoom]:
@@ -270,21 +270,11 @@ class RoomKeyTables:
 
     # --- Keys that other nodes have shared --------------------------------------------
 
-    def _secret(
-        self, room: bytes, key_hash: bytes
-    ) -> tuple[bytes, frozenset[AuthorKey]]:
-        """Return a shared key and the devices that were sent it, or empty values."""
-        row = self._database.execute(
-            "SELECT key, holders FROM shared_room_keys WHERE room = ? AND key_hash = ?",
-            (room, key_hash),
-        ).fetchone()
-        return (row[0], unpack_devices(row[1])) if row else (b"", frozenset())
-
     def _add_secrets(self, shared: SharedRoomKeys) -> list[bytes]:
         """Store shared keys, and return the hashes of those that have new holders."""
         new = []
         for key_hash, key in shared.by_hash().items():
-            known, holders = self._secret(shared.room, key_hash)
+            known, holders = read_shared_key(self._database, shared.room, key_hash)
             # A second local device that is given a key may have to pass it on too.
             if not known or not shared.holders <= holders:
                 new.append(key_hash)
@@ -395,15 +385,7 @@ class RoomKeyTables:
     def open_key(self, request: Reread, key_id: KeyId) -> _OpenKey | None:
         """Return a message's key, or None if the key or its owner is unknown."""
         author = key_id.entry.author
-        # Unlike a copy, the original may be addressed to this node.
-        body = fetch_value(
-            self._database,
-            "SELECT body FROM room_records WHERE tag = ? AND creator = ?"
-            " ORDER BY is_copy LIMIT 1",
-            key_id.tag,
-            author,
-        )
-        room_key = try_decode(body or b"", RoomKey)
+        room_key = read_room_key(self._database, key_id)
         if room_key is None:
             return None
         sender = RoomSender(room=room_key.room, grant=room_key.by, author=author)
@@ -417,7 +399,9 @@ class RoomKeyTables:
                 f"DELETE FROM room_senders WHERE {_OF_SENDER}", sender._asdict()
             )
             return None
-        secret, _ = self._secret(room_key.room, room_key.envelope.sum)
+        secret, _ = read_shared_key(
+            self._database, room_key.room, room_key.envelope.sum
+        )
         secret = secret or request.unwrap(author, room_key)
         if not secret:
             return None
@@ -509,7 +493,9 @@ class RoomKeyTables:
         """Return a key that the sender has and the recipient lacks, or empty bytes."""
         devices = request.recipient.devices
         lacking = devices - room_key.envelope.readers_among(devices)
-        secret, holders = self._secret(request.room, room_key.envelope.sum)
+        secret, holders = read_shared_key(
+            self._database, request.room, room_key.envelope.sum
+        )
         if lacking <= holders:
             return b""
         if request.recipient.sender in holders:
@@ -530,6 +516,30 @@ class RoomKeyTables:
         )
         query = "SELECT 1 FROM room_messages WHERE tag = ? LIMIT 1"
         return not is_stored and bool(fetch_value(self._database, query, room_key.tag))
+
+
+def read_room_key(database: sqlite3.Connection, key_id: KeyId) -> RoomKey | None:
+    """Return the record that published a key, if it is stored."""
+    # Unlike a copy, the original may be addressed to this node.
+    body = fetch_value(
+        database,
+        "SELECT body FROM room_records WHERE tag = ? AND creator = ?"
+        " ORDER BY is_copy LIMIT 1",
+        key_id.tag,
+        key_id.entry.author,
+    )
+    return try_decode(body or b"", RoomKey)
+
+
+def read_shared_key(
+    database: sqlite3.Connection, room: bytes, key_hash: bytes
+) -> tuple[bytes, frozenset[AuthorKey]]:
+    """Return a shared key and the devices that were sent it, or empty values."""
+    row = database.execute(
+        "SELECT key, holders FROM shared_room_keys WHERE room = ? AND key_hash = ?",
+        (room, key_hash),
+    ).fetchone()
+    return (row[0], unpack_devices(row[1])) if row else (b"", frozenset())
 
 
 def has_due_messages(database: sqlite3.Connection) -> bool:

@@ -10,8 +10,10 @@ import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from hashlib import sha256
 from typing import Any
+from zlib import crc32
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.room_names import RoomName
@@ -28,7 +30,7 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.room_view import PrivateRoomSummary
+from gossipchat.chat.model.room_view import InvitedTopic, PrivateRoomSummary
 from gossipchat.chat.model.rules import Rule, RuleKey, RuleValue
 from gossipchat.storage.engine.database import (
     AFFECTS_MEMBERS,
@@ -185,12 +187,25 @@ class RoomRecords(RoomSource):
 
 
 def read_summaries(database: sqlite3.Connection) -> tuple[PrivateRoomSummary, ...]:
-    """Return the summaries of the readable rooms, oldest first."""
+    """
+    Return the summaries of the readable rooms, oldest first.
+
+    A topic without the right checksum is left out. Its room then counts as changed, so
+    that chat decrypts the topic again.
+    """
     rows = database.execute(
         "SELECT summary FROM private_rooms INDEXED BY readable_rooms"
         " WHERE summary IS NOT NULL ORDER BY rowid"
     )
-    return tuple(msgpack.decode(row[0], type=PrivateRoomSummary) for row in rows)
+    summaries = []
+    for (encoded,) in rows.fetchall():
+        summary = msgpack.decode(encoded, type=PrivateRoomSummary)
+        topic = summary.invited_topic
+        if topic.checksum != crc32(topic.text.encode()):
+            summary = replace(summary, invited_topic=InvitedTopic())
+            number_change(database, summary.id)
+        summaries.append(summary)
+    return tuple(summaries)
 
 
 def read_rooms_checked(database: sqlite3.Connection) -> RoomsChecked:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, Reference
 from gossipchat.chat.core.events import Persist
 from gossipchat.chat.model.bodies import WithText
@@ -34,7 +35,15 @@ from gossipchat.storage.messages.erasure import Eraser
 from gossipchat.storage.messages.held_replies import HeldReplies
 from gossipchat.storage.messages.lateness import Lateness
 from gossipchat.storage.messages.news import NewsTables
-from gossipchat.storage.messages.rows import content_columns, try_decode_message
+from gossipchat.storage.messages.originals import Keys, Originals
+from gossipchat.storage.messages.rows import (
+    as_damaged,
+    checksum_of,
+    content_columns,
+    message_from_row,
+    select_messages,
+    try_decode_message,
+)
 from gossipchat.storage.messages.threads import register_thread
 from gossipchat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
@@ -49,6 +58,8 @@ MAX_ENTRIES_PER_STEP = 256
 
 MAX_BYTES_PER_STEP = 256 * 1024
 """Approximate size of the entries that are revealed in one transaction."""
+
+WAL_BYTES_PER_CHECKSUM = 16
 
 _REQUIRED_ENTRY_COLUMNS = (
     "n, feed, seq, order_key, wall, arrived, late, gap, erased, conversation, sender,"
@@ -75,7 +86,12 @@ class NewMessage(NamedTuple):
 
 
 class MessageWriter:
-    """Build, move and delete the rows of ``entries`` and ``withheld``."""
+    """
+    Build, move, repair and delete the rows of ``entries`` and ``withheld``.
+
+    Attributes:
+        keys: Decode the signed entries with which messages are compared.
+    """
 
     def __init__(
         self,
@@ -88,6 +104,7 @@ class MessageWriter:
         news: NewsTables,
         local_author: AuthorKey | None,
     ) -> None:
+        self.keys: Keys | None = None
         self._database = database
         self._counters = counters
         self._row_ids = row_ids
@@ -133,7 +150,7 @@ class MessageWriter:
                 yield "withheld", self._held.row_for(feed_row, message)
             else:
                 marked = replace(message, late=True) if n in late else message
-                yield self._entry_row(
+                yield from self._entry_rows(
                     n, feed_row, marked, request.arrived_ms, is_local=request.is_local
                 )
 
@@ -175,8 +192,10 @@ class MessageWriter:
             )
             n = self._counters.next_n
             self._counters.next_n += 1
-            table, row = self._entry_row(n, feed_row, visible, wall_ms, is_local=False)
-            rows_by_table[table].append(row)
+            for table, row in self._entry_rows(
+                n, feed_row, visible, wall_ms, is_local=False
+            ):
+                rows_by_table[table].append(row)
             shown.append(visible.with_arrival(n, wall_ms))
         insert_rows(self._database, rows_by_table)
         for message in shown:
@@ -224,7 +243,20 @@ class MessageWriter:
             # The feed may have forked while the message was waiting.
             message = replace(message, id=message.id._replace(epoch=to_unsigned(epoch)))
             messages.append((feed_row, message))
-        return messages
+        return self.verify(messages)
+
+    def verify(
+        self, messages: Iterable[tuple[int, ChatMessage]]
+    ) -> list[tuple[int, ChatMessage]]:
+        """Undo or mark any damage to messages that have waited in another table."""
+        originals = Originals(self._database, self.keys)
+        verified = []
+        for feed_row, message in messages:
+            try:
+                verified.append((feed_row, originals.restore(message) or message))
+            except DecodeError:
+                verified.append((feed_row, as_damaged(message)))
+        return verified
 
     def update_if_withheld(self, feed_row: int, message: ChatMessage) -> bool:
         """Update a message in ``withheld``, and return whether it is there."""
@@ -262,7 +294,57 @@ class MessageWriter:
             "DELETE FROM entries WHERE feed = ? AND seq = ?", (feed_row, message.id.seq)
         )
 
-    def _entry_row(
+    # --- Rows that a reader has compared with their signed entries --------------------
+
+    def save_checksums(self, checksums: Mapping[int, int]) -> None:
+        """Save ``Reader.verified``, except for messages that were deleted meanwhile."""
+        self._database.execute(
+            "INSERT INTO checksums SELECT n, value FROM json_each(?)"
+            " CROSS JOIN entries ON n = CAST(key AS INTEGER) WHERE NOT erased",
+            (json.dumps(checksums),),
+        )
+        self._counters.written_bytes += WAL_BYTES_PER_CHECKSUM * len(checksums)
+
+    def repair(self, numbers: Iterable[int]) -> None:
+        """
+        Derive the rows in ``Reader.damaged`` from their batches again.
+
+        They are compared once more, because they may have changed since they were read.
+
+        Raises:
+            DecodeError: Only a new database can repair one of the rows.
+        """
+        originals = Originals(self._database, self.keys)
+        rows = self._database.execute(
+            f"{select_messages()} WHERE n IN (SELECT value FROM json_each(?))",
+            (json.dumps(sorted(numbers)),),
+        ).fetchall()
+        for stored in map(message_from_row, rows):
+            signed = originals.restore(stored)
+            if signed is not None and signed != stored and not signed.is_damaged:
+                self._rewrite(signed)
+
+    def _rewrite(self, message: ChatMessage) -> None:
+        """Replace a message's row, and keep its place in streams and read sets."""
+        # As for a deletion, the triggers take its words and mentions off the indexes.
+        ((feed_row, token),) = self._database.execute(
+            "UPDATE entries SET erased = 1 WHERE n = ? RETURNING feed, token",
+            (message.n,),
+        ).fetchall()
+        self._eraser.record_traces()
+        message = replace(message, token=token)
+        for table, row in self._entry_rows(
+            message.n, feed_row, message, message.arrived_ms, is_local=True
+        ):
+            placeholders = ", ".join("?" * len(row))
+            self._database.execute(f"REPLACE INTO {table} VALUES ({placeholders})", row)
+        self._database.execute(
+            "UPDATE entries SET news_number = ?, overtaken = ?, outage = ? WHERE n = ?",
+            (message.news_number, message.is_overtaken, message.outage, message.n),
+        )
+        self._counters.written_bytes += _wal_bytes(message)
+
+    def _entry_rows(
         self,
         n: int,
         feed_row: int,
@@ -270,12 +352,12 @@ class MessageWriter:
         arrived_ms: int,
         *,
         is_local: bool,
-    ) -> tuple[str, Row]:
+    ) -> Iterator[tuple[str, Row]]:
         """
-        Build a message's row for ``entries``, and register its conversation.
+        Build a message's row and its checksum, and register its conversation.
 
-        Returns:
-            The table with its list of columns, and the values for those columns.
+        Yields:
+            Each table with its list of columns, and the values for those columns.
         """
         is_ours = is_local or message.id.author == self._local_author
         content = content_columns(message)
@@ -308,8 +390,11 @@ class MessageWriter:
             message.waited_ms,
         )
         if optional.count(None) == len(optional):
-            return _PLAIN_ENTRIES, required
-        return _FULL_ENTRIES, required + optional
+            yield _PLAIN_ENTRIES, required
+        else:
+            yield _FULL_ENTRIES, required + optional
+        if not message.is_damaged:
+            yield "checksums", (n, checksum_of(message, content))
 
 
 def has_due_withheld(database: sqlite3.Connection) -> bool:

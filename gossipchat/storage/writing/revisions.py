@@ -159,7 +159,9 @@ def _judge_actions(
             to_show.append((feed_row, action))
     return events.ActionsJudged(
         changed=tuple(changed),
-        shown=tables.messages.show_late(to_show, request.wall_ms),
+        shown=tables.messages.show_late(
+            tables.messages.verify(to_show), request.wall_ms
+        ),
         retracted=tuple(retracted),
         has_more=has_due_actions(tables.database),
     )

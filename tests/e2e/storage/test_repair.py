@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import GossipChatError
+from gossipchat.storage.messages.rows import DAMAGED_TEXT
 from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
@@ -137,6 +138,30 @@ def test_corrupt_batch_is_repaired_while_the_node_runs(lab: Lab) -> None:
     lab.wait_for(lambda: cleo.ids() == sent_ids, "cleo's history is complete")
     assert arrivals(ben) == original_arrivals, "a message was delivered twice"
     assert ben.texts() == anna.texts() == cleo.texts()
+
+
+@pytest.mark.promise("disks")
+def test_changed_text_is_marked_until_a_member_supplies_the_original(lab: Lab) -> None:
+    """The same byte has changed in the message's row and in its batch."""
+    anna, ben = lab.cluster("anna", "ben")
+    anna.say("pay 1000")
+    lab.wait_for_texts([anna, ben], "pay 1000")
+    original_arrivals = arrivals(ben)
+    anna.stop()
+    ben.stop()
+    path = ben.data_dir / "gossipchat.db"
+    path.write_bytes(path.read_bytes().replace(b"pay 1000", b"pay 9000"))
+
+    ben.restart()
+    assert ben.texts() == [DAMAGED_TEXT]
+
+    anna.restart()
+    lab.wait_for(lambda: ben.texts() == ["pay 1000"], "the original is shown")
+    lab.wait_for(
+        lambda: execute_sql(ben, "SELECT text FROM entries") == ("pay 1000",),
+        "the row is repaired",
+    )
+    assert arrivals(ben) == original_arrivals
 
 
 def arrivals(node: NodeProcess) -> list[tuple[int, str]]:

@@ -17,6 +17,7 @@ from gossipchat.gossip.replication.events import CorruptionFound
 from gossipchat.storage.engine.database import connect, get_mark
 from gossipchat.storage.log.local_feed import MARKER_SUFFIX
 from gossipchat.storage.messages.pages import read_history
+from gossipchat.storage.messages.rows import DAMAGED_TEXT
 from gossipchat.storage.people import read_people
 from gossipchat.storage.repair import (
     Loss,
@@ -121,7 +122,7 @@ def test_invalid_utf8_in_one_message_does_not_hide_the_others(
 
     storage.restart("UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 2")
 
-    assert storage.texts() == ["1", "\ufffdA", "3"]
+    assert storage.texts() == ["1", DAMAGED_TEXT, "3"]
 
 
 @pytest.mark.full

@@ -65,6 +65,7 @@ from gossipchat.node.machines import chat_of, chat_part, files_part
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StorageMaintenance
 from gossipchat.storage.messages.broadcasts import has_messages_after
+from gossipchat.storage.messages.originals import Keys
 from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.storage import Storage
 from gossipchat.storage.writing.facts import Fact
@@ -306,6 +307,8 @@ class ChatStorage:
         self._peer.replication.catch_up.is_trying_seeds = lambda: (
             member.joining.seeds.is_first_attempt
         )
+        chat = chat_of(self._peer)
+        self.database.use_keys(Keys(chat.people.devices, chat.local_devices))
         self.database.transactions.before_commit = self._write_other_files
         self._schedule_maintenance()
 
@@ -367,6 +370,7 @@ class ChatStorage:
         self.database.trimmer.enforce(retention, on_floor=self._floor_raised)
         add_job = member.resources.add_job
         add_job(maintenance.trim, retention)
+        add_job(maintenance.check_earlier_messages)
         add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
         add_job(maintenance.limit_log, self._settings.data / LOG_FILE)
         if stored.salvage_from is not None:

@@ -1,4 +1,4 @@
-"""Background jobs that trim and salvage the database in small steps."""
+"""Background jobs that trim, check and salvage the database in small steps."""
 
 import os
 from collections import defaultdict
@@ -30,6 +30,8 @@ from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.peer import Event
 from gossipchat.storage.config import RetentionConfig
+from gossipchat.storage.engine.database import get_mark, set_mark
+from gossipchat.storage.messages.reader import Reader
 from gossipchat.storage.repair import salvage, salvage_arrivals, write_arrivals
 from gossipchat.storage.storage import Storage
 
@@ -56,6 +58,11 @@ LOG_CHECK_INTERVAL = 60.0
 MAX_LOG_BYTES = 256 * 1024
 """Maximum size of the log file in the data directory. A larger file is truncated to a
 quarter of this size."""
+
+MESSAGES_PER_CHECK = 256
+
+CHECK_STEP_PAUSE = 0.1
+"""Seconds between steps of checking an earlier release's messages."""
 
 SALVAGE_DELAY = 1.0
 """Seconds after startup at which salvaging begins."""
@@ -112,6 +119,25 @@ class StorageMaintenance(Struct):
                 return
             seconds -= GROWTH_CHECK_INTERVAL
         await deferLater(self.reactor, seconds)
+
+    async def check_earlier_messages(self) -> None:
+        """
+        Read the messages that an earlier release has stored, newest first.
+
+        That gives them checksums, so that no person has to wait for the comparison with
+        their signed entries, and it finds damage while other members have a copy.
+        """
+        # After an error, which the status reports, the next start continues.
+        with suppress(GossipChatError):
+            while True:
+                await deferLater(self.reactor, CHECK_STEP_PAUSE)
+                left = await call_in_worker(
+                    self.reactor, self.storage.read, _check_step
+                )
+                if left is None:
+                    return
+                save = partial(set_mark, name="unchecked", value=left)
+                await call_in_worker(self.reactor, self.storage.write, save)
 
     async def count_uptime(self, seconds: int) -> None:
         """Add to the uptime of earlier runs, and report the total to replication."""
@@ -227,6 +253,17 @@ def shorten_log(path: Path) -> None:
         # On Windows, standard output (1) is not in append mode, and would leave a gap.
         if os.path.sameopenfile(file.fileno(), 1):
             os.lseek(1, 0, os.SEEK_END)
+
+
+def _check_step(reader: Reader) -> int | None:
+    """Return the next value of the ``unchecked`` mark, or None if nothing is left."""
+    last = get_mark(reader.database, "unchecked")
+    if not last:
+        return None
+    messages = reader.select(
+        "n <= :last ORDER BY n DESC", MESSAGES_PER_CHECK, last=last
+    )
+    return min((message.n - 1 for message in messages), default=0)
 
 
 def _select_missing(

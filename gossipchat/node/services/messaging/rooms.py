@@ -95,17 +95,23 @@ class RoomService:
     # --- Reading ----------------------------------------------------------------------
 
     @deferred
-    async def topic(self, room: Room) -> str:
+    async def topic(self, room: Room, *, is_passed_on: bool = False) -> str:
         """
         Return a room's topic, or an empty string if it has none.
 
         A new member of a private room may be unable to read the message that set the
         topic, so the topic that came with the invitation is also considered.
+
+        With ``is_passed_on``, a damaged topic is empty, because other members would
+        take the notice for the topic.
         """
         current: ChatMessage | None = await self._messages.read(
             lambda reader: read_topic(reader, room)
         )
-        candidates = [(current.order_key, current.text)] if current else []
+        candidates = []
+        if current is not None:
+            is_left_out = is_passed_on and current.is_damaged
+            candidates.append((current.order_key, "" if is_left_out else current.text))
         if isinstance(room, PrivateRoom):
             candidates.append(self.access.snapshot_topic(room))
         _, topic = max(candidates, default=(0, ""))
@@ -306,7 +312,7 @@ class RoomService:
             name = old.room.name.partition("~")[0]
             new_room = await self._create(person, name, continues=old.id)
         admins = [member.person for member in members if member.is_admin]
-        topic = await self.topic(old.room)
+        topic = await self.topic(old.room, is_passed_on=True)
         topics = [Topic(text=topic)] if topic else []
         invitations = [Invitation(person=invitee) for invitee in invitees]
         promotions = [RoleChange(person=id, is_admin=True) for id in admins]
@@ -410,7 +416,7 @@ class RoomService:
         """Wait for a turn, and send the additions that have joined it by then."""
         try:
             async with self._changing(room, additions[0].request.sender, additions):
-                topic = await self.topic(room)
+                topic = await self.topic(room, is_passed_on=True)
                 self._close_additions(room, additions)
                 # A result that has already fired was canceled.
                 additions = [each for each in additions if not each.result.called]

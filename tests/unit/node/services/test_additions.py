@@ -18,7 +18,7 @@ class BusyRoom(SharedNode):
         super().__init__()
         self._topic: Deferred[str] = Deferred()
         service = self.node.room_service
-        service.topic = lambda room: self._topic  # type: ignore[method-assign]
+        service.topic = lambda room, **_: self._topic  # type: ignore[method-assign]
         self.send(Invitation(person=self.eve.id))
         del service.topic
 

@@ -42,6 +42,7 @@ from gossipchat.storage.messages.pages import (
     read_pinned,
 )
 from gossipchat.storage.messages.reader import in_display_order
+from gossipchat.storage.messages.rows import DAMAGED_TEXT
 from gossipchat.storage.messages.scopes import Readable
 from gossipchat.storage.messages.search import INDEX_STEP, MAX_CANDIDATES, search
 from gossipchat.team.person import AccountId, person_id
@@ -97,16 +98,26 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     assert storage.messages() == [storage.message(sent.id)] == [expected]
 
 
+@pytest.mark.parametrize("damage", ["body = x'c1'", "spans = x'01'", "text = 'jello'"])
+def test_corrupt_row_that_cannot_be_compared_with_its_entry_is_marked(
+    storage: BlockingStorage, damage: str
+) -> None:
+    storage.write("hello")
+    storage.restart(f"UPDATE entries SET {damage}")
+
+    (message,) = storage.messages()
+
+    assert (message.text, message.is_damaged) == (DAMAGED_TEXT, True)
+
+
 @pytest.mark.parametrize(
     "damage",
     [
-        "UPDATE entries SET body = x'c1'",
-        "UPDATE entries SET spans = x'01'",
         "UPDATE conversations SET name = '@nick'",
         "UPDATE conversations SET name = '#a b'",
     ],
 )
-def test_corrupt_row_is_reported_as_corruption(
+def test_corrupt_name_of_a_conversation_causes_a_rebuild(
     storage: BlockingStorage, damage: str
 ) -> None:
     storage.write("hello")
@@ -114,6 +125,7 @@ def test_corrupt_row_is_reported_as_corruption(
 
     with pytest.raises(StorageError, match="is corrupt"):
         storage.read(lambda reader: read_messages(reader, None, since=0, limit=1))
+    assert storage.restart().salvage_from is not None
 
 
 def test_queries_for_one_person_exclude_other_peoples_conversations(
