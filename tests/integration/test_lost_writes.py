@@ -240,6 +240,14 @@ class GraceTests(IntegrationTestCase):
 
         self.assertEqual((await seed.kv()).get("key"), b"value")
 
+    async def test_member_without_any_grace_is_still_seen_to_leave(self) -> None:
+        seed = await self.start_member("seed")
+        worker = await self.start_member("worker", seed, grace=0)
+
+        await worker.leave()
+
+        await wait_until(lambda: seed.members()[1].status is Status.LEFT)
+
     async def test_handler_that_hangs_does_not_outlast_the_grace(self) -> None:
         seed = await self.start_member("seed")
         worker = await self.start_member("worker", seed, grace=0.1)
