@@ -56,8 +56,8 @@ def ignore(writer: Writer) -> None:
 
 def note_raised(writer: Writer) -> None:
     """Leave a loss to the current thread, unless that fails to catch the error."""
-    ignore(writer)
     _losses.threads.add(threading.current_thread())
+    ignore(writer)
 
 
 @cache
@@ -95,13 +95,15 @@ class _Losses:
         self.has_uncaught_error |= isinstance(error, WriteLostError)
 
     def must_fail(self) -> bool:
+        # This comes first, because a daemon thread may be about to raise a loss.
+        if any(writer.has_unreported_loss for writer in list(self.writers)):
+            return True
         if self.threads:
             gc.collect()  # A task or a Deferred logs its error when it is collected.
         for thread in self.threads - {threading.current_thread()}:
             with suppress(RuntimeError, AssertionError):  # Python has not started it.
                 thread.join(UNWIND_TIMEOUT)
-        writers = list(self.writers)
-        return self.has_uncaught_error or any(w.has_unreported_loss for w in writers)
+        return self.has_uncaught_error
 
 
 def _chain_hook(previous: Callable[[Any], object], details: Any) -> None:

@@ -186,8 +186,8 @@ class BaseLifecycle(ABC, Generic[M]):
             isinstance(ending, SystemExit) and not ending.code
         )
         if loss is not None and is_success and self._may_raise_loss:
-            self.loss = None
             exit_status.note_raised(self)
+            self.loss = None
             raise loss
 
     def abort(self) -> Deferred[None]:

@@ -78,8 +78,16 @@ except KeyboardInterrupt:
 """,
     "callback": """
 cluster = write()
-cluster.kv(stale=True).subscribe(lambda change: cluster.leave())
-cluster.gone()
+has_raised = threading.Event()
+
+def leave(change):
+    try:
+        cluster.leave()
+    finally:
+        has_raised.set()
+
+cluster.kv(stale=True).subscribe(leave)
+has_raised.wait()
 """,
     "thread": "threading.Thread(target=write().leave).start()",
     "exit-handler": "atexit.register(write().leave)",
