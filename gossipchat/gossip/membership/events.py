@@ -693,6 +693,10 @@ class MemberResponding(Struct, frozen=True):
     refuted: bool
 
 
+class ClaimsUnconfirmed(Struct, frozen=True):
+    """Members have not acked the pings that this node sent them after a pause."""
+
+
 class NameClaimed(Struct, frozen=True):
     """An alive message has a new address or key for a known name, possibly our own."""
 
@@ -709,6 +713,7 @@ FollowUp = (
     BroadcastQueued
     | Spread
     | ClaimsRead
+    | ClaimsUnconfirmed
     | GossipSent
     | Suspected
     | SuspicionExpired

@@ -305,7 +305,9 @@ def test_false_death_reports_cause_no_storm_of_probes_behind_a_firewall(
         for member in members
         if member.name in blocked
     )
-    stream = PushPullStream(Purpose.ROUTINE, cluster.nodes["n5"].address)
+    stream = PushPullStream(
+        Purpose.ROUTINE, cluster.nodes["n5"].address, cluster.scheduler.now
+    )
     response = PushPull(join=False, nodes=reports, user_state=b"")
     node.handle(StreamResponseReceived(stream, response))
     cluster.run(10)

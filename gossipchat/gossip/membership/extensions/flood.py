@@ -13,7 +13,7 @@ Links are reliable, so nothing needs to be repeated. Other members' claims are g
 over UDP as well only if the links cannot reach everyone (see ``_needs_gossip``).
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 
 from gossipchat.base.containers import batched
@@ -117,6 +117,17 @@ def drop_accusations(state: MembershipState) -> None:
             del state.flood.queue[item]
 
 
+def withdraw_alive_claims(state: MembershipState, names: Collection[NodeName]) -> None:
+    """Discard the queued claims about some alive members, including the gossip."""
+    for name in names:
+        state.broadcasts.claims.drop(name)
+    for item in list(state.flood.queue):
+        if isinstance(item, UserMessage):
+            continue
+        if (item.node if isinstance(item, Alive) else item.name) in names:
+            del state.flood.queue[item]
+
+
 def is_accusation(claim: ShortClaim) -> bool:
     """Return whether a claim reports that a member is silent."""
     return claim.kind in (ClaimKind.SUSPECT, ClaimKind.DEAD) and claim.by != claim.name
@@ -150,6 +161,7 @@ def send_recent_claims(
         for member in state.members.others()
         if member.spread_at
         > (cutoff if member.state is State.ALIVE else accusation_cutoff)
+        if not state.is_unconfirmed(member)
     )
     items: list[FloodItem] = [*islice(recent, MAX_REPLAYED)]
     if not state.has_left:
@@ -167,7 +179,7 @@ def send_records(
     records = [
         member.as_alive()
         for member in state.members.named(names)
-        if member.state is State.ALIVE
+        if member.state is State.ALIVE and not state.is_unconfirmed(member)
     ]
     return [SendOverLinks(_build_frame(records), to=(peer,))] if records else []
 

@@ -269,6 +269,7 @@ def test_response_to_a_push_pull_vouches_unless_this_node_has_just_been_asleep(
 ) -> None:
     """Eve may really have died while this node was asleep."""
     node = node_with_bob_dead(EVE)
+    node.unresponsive.add(b.address_of(EVE))
     node.stall(slept)
 
     effects = node.receive_push_pull(b.listed(BOB), b.listed(EVE, State.DEAD))
@@ -282,8 +283,11 @@ def test_response_to_a_push_pull_vouches_unless_this_node_has_just_been_asleep(
 
 def test_node_that_slept_lists_a_member_again_once_another_node_has() -> None:
     node = node_with_members(BOB, EVE)
-    node.stall(3600.0)
-    node.receive_push_pull(b.listed(BOB))
+    (request, _), _ = node.stall(3600.0).push_pulls()
+    # A request may have waited since before the sleep, so only a response counts.
+    node.receive_push_pull(b.listed(EVE))
+    current = PushPull(join=False, nodes=(b.listed(BOB),))
+    node.handle(events.StreamResponseReceived(request.stream, current))
 
     effects = node.receive_push_pull(b.listed(BOB))
 

@@ -9,6 +9,7 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count, HandlingFailed, LinkMade, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.gossip.membership.core.state import LONG_STALL
 from gossipchat.gossip.membership.core.workload import (
     MAX_WAITING_BYTES,
     STEPS_PER_SLICE,
@@ -24,7 +25,6 @@ from gossipchat.gossip.membership.events import (
 )
 from gossipchat.gossip.membership.extensions.push_pull import (
     LISTS_FOR_NEWCOMERS,
-    LONG_STALL,
     MAX_CATCH_UPS,
     MEMBERS_CHECKED_PER_STEP,
     catch_up,
@@ -641,9 +641,10 @@ def test_member_that_others_no_longer_list_is_probed_soon_after_a_sleep() -> Non
     names = b.numbered_names(50)
     node = Harness(b.quiet_config(), auto_ack=True).start(BOB, *names)
     node.advance(12)
-    node.stall(LONG_STALL)
+    (request, _), _ = node.stall(LONG_STALL).push_pulls()
 
-    node.receive_push_pull(*(b.listed(name) for name in names))
+    response = PushPull(join=False, nodes=tuple(map(b.listed, names)))
+    node.handle(StreamResponseReceived(request.stream, response))
     effects = node.advance(2 * b.LAN_CONFIG.probe_interval)
 
     assert effects.sent(Ping, to=BOB)
