@@ -232,9 +232,13 @@ class PositionError(GossipChatError):
 
     position: Stable[int]
 
-    def __init__(self, *args: object, position: int = 0) -> None:
+    def __init__(
+        self, *args: object, position: int = 0, is_history: bool = False
+    ) -> None:
         super().__init__(*args)
         self.position = position
+        # Whether only the history is missing, which a new member leaves out by design.
+        self.is_history = is_history
 
 
 class PeerError(GossipChatError):

@@ -817,6 +817,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``first_n``: where arrival numbers began, if the database replaced another.
     - ``news``: the highest news number that may have been used.
     - ``history``: set while history is being fetched. See ``broadcasts``.
+    - ``oldest_history``: the time of the oldest broadcast in the history, if any.
     - ``expired_news``: the highest news number of a message that retention has deleted.
     - ``expired_news_n``: the arrival number of that message.
     - ``expired_n``: the highest arrival number of any such message.

@@ -63,6 +63,9 @@ FIRST_RECENT = FIRST_NEWS // 2
 
 MAX_POSITION = 2**63 - 1
 
+UNKNOWN_MS = 1
+"""Stands for the time of history that has expired or could not be fetched."""
+
 MAX_NUMBERED_PER_STEP = 2048
 """Number of entries from history that get their positions in one transaction."""
 
@@ -143,6 +146,9 @@ class BroadcastPage(NamedTuple):
     broadcasts: list[StoredBroadcast]
     known: KnownLosses
     """The argument of that name with which to read the next page."""
+    oldest_history_ms: int
+    """When the oldest broadcast in the history so far was sent at the latest, or 0 if
+    there is none."""
 
 
 class RecentHistory(NamedTuple):
@@ -197,12 +203,24 @@ class BroadcastTable:
             state = _HistoryState.WITH_NEWS if has_news else _HistoryState.BEFORE_NEWS
             set_mark(self._database, "history", state)
 
+    def record_history(self, sent_ms: int) -> None:
+        """
+        Record that the history may have a broadcast that was sent by some time.
+
+        The rows cannot show that, because retention may delete them unread.
+        """
+        oldest_ms = get_mark(self._database, "oldest_history")
+        if not oldest_ms or sent_ms < oldest_ms:
+            set_mark(self._database, "oldest_history", max(sent_ms, UNKNOWN_MS))
+
     def add(self, history: Iterable[Item], news: Iterable[ReleasedItem]) -> int:
         """Add the broadcasts among some items, and return the last position, or 0."""
         history = [item for item in history if item.kind is NewsKind.BROADCAST]
         news = [each for each in news if each.item.kind is NewsKind.BROADCAST]
         if not history and not news:
             return 0
+        if history:
+            self.record_history(min(item.order_key for item in history) >> COUNTER_BITS)
         last, state = self._database.execute(_SELECT_LAST_POSITION_AND_STATE).fetchone()
         # History that turns up after the node has stopped waiting for it is appended.
         is_complete = state == _HistoryState.COMPLETE
@@ -326,7 +344,10 @@ def read_broadcasts(
         known = _known_losses(database, after, known)
         end = _find_readable_end(database, after, known)
         broadcasts = _read_page(reader, after, end)
-    return BroadcastPage(broadcasts=broadcasts, known=known)
+        oldest_ms = get_mark(database, "oldest_history")
+    return BroadcastPage(
+        broadcasts=broadcasts, known=known, oldest_history_ms=oldest_ms
+    )
 
 
 def read_recent_history(reader: Reader, after: int, since_ms: int) -> RecentHistory:

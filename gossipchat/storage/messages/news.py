@@ -27,7 +27,11 @@ from gossipchat.storage.engine.database import (
     to_unsigned,
 )
 from gossipchat.storage.messages.actions import has_due_actions
-from gossipchat.storage.messages.broadcasts import BroadcastTable
+from gossipchat.storage.messages.broadcasts import (
+    UNKNOWN_MS,
+    BroadcastTable,
+    is_fetching_history,
+)
 from gossipchat.storage.messages.news_queue import (
     Expiry,
     Item,
@@ -36,6 +40,7 @@ from gossipchat.storage.messages.news_queue import (
     ReleasedItem,
     has_waiting_news,
     items_in,
+    lacks_history,
 )
 from gossipchat.storage.private_rooms.room_keys import NewBatch, may_become_readable
 
@@ -114,7 +119,11 @@ class NewsTables:
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()
         last_broadcast = self._broadcasts.add([], released) or notice.last_broadcast
+        if any(floor.is_history and floor.last for floor in request.learned_floors):
+            self._broadcasts.record_history(UNKNOWN_MS)
+            last_broadcast = self._broadcasts.last_position()  # This wakes the readers.
         if request.history_ends_at is not None:
+            self._give_up_missing_history()
             self._queue.close_history(request.history_ends_at)
             has_more |= self._broadcasts.end_history()
             last_broadcast = self._broadcasts.last_position()
@@ -140,6 +149,7 @@ class NewsTables:
         Returns:
             Whether that includes news which has not been released, or not arrived.
         """
+        self._give_up_missing_history()
         has_missed = self._queue.expire_here(expired, self._joined_key())
         return has_missed or self._broadcasts.has_unnumbered_news(
             feed_row, expired.last
@@ -193,6 +203,10 @@ class NewsTables:
             n, news_number, position = max(rows)
             self.record_deleted(StreamPosition(news_number, n), highest_n=n)
             self._broadcasts.record_deleted(position)
+
+    def _give_up_missing_history(self) -> None:
+        if is_fetching_history(self._database) and lacks_history(self._database):
+            self._broadcasts.record_history(UNKNOWN_MS)
 
     def _expire_elsewhere(self, request: events.ReleaseNews) -> Expiry:
         if not request.expired:

@@ -557,6 +557,15 @@ def has_history_since(database: sqlite3.Connection, key: int) -> bool:
     return True
 
 
+def lacks_history(database: sqlite3.Connection) -> bool:
+    """Return whether any entry of the history has never been stored."""
+    query = "SELECT settled, history_seq FROM news_feeds WHERE history_seq"
+    return any(
+        span(1, history_seq).minus(_decode_ranges(settled))
+        for settled, history_seq in database.execute(query).fetchall()
+    )
+
+
 def has_waiting_news(database: sqlite3.Connection) -> bool:
     """Return whether any entry has yet to be released."""
     return bool(fetch_value(database, "SELECT 1 FROM waiting_news LIMIT 1"))

@@ -3,7 +3,10 @@
 import asyncio
 import sqlite3
 import threading
+import time
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from queue import Queue
 from typing import NamedTuple
@@ -119,3 +122,90 @@ def test_unreadable_log_ends_a_subscription_and_is_unhealthy(
         assert not gaps
         member.subscribe_broadcasts(print)
         lab.wait_for(lambda: not has_warning())
+
+
+# --- History that a new member leaves out ---------------------------------------------
+
+
+def send_history(lab: Lab, sender: Cluster) -> None:
+    """Send a broadcast that looks older than any later subscription."""
+    sender.broadcast(b"history")
+    sent_ms = next(sender.broadcasts(since=0)).sent_ms
+    lab.wait_for(lambda: time.time() * 1000 > sent_ms + 10)
+
+
+def items_of_a_run(
+    sender: Cluster, data: Path, before_start: Callable[[], object] = lambda: None
+) -> list[bytes]:
+    """Return what a subscription from before the start gets, with ``gap`` for a gap."""
+    items: Queue[bytes] = Queue()
+    worker = Cluster(seeds=[str(sender.address)], broadcasts=True, data=data)
+    worker.subscribe_broadcasts(
+        lambda message: items.put(message.payload), on_gap=lambda _: items.put(b"gap")
+    )
+    before_start()
+    received: list[bytes] = []
+    with worker:
+        worker.caught_up()
+        # A gap is reported at the latest after the first page of news.
+        for news in (b"news", b"end"):
+            worker.broadcast(news)
+            while news not in received:
+                received.append(items.get(timeout=WAIT_TIMEOUT))
+    return [each for each in received if each not in (b"news", b"end")]
+
+
+@both_modes
+def test_left_out_history_is_one_gap_and_only_in_the_run_of_the_first_join(
+    lab: Lab, tmp_path: Path
+) -> None:
+    with Cluster(broadcasts=True, data=tmp_path / "sender") as sender:
+        send_history(lab, sender)
+
+        assert items_of_a_run(sender, tmp_path / "worker") == [b"gap"]
+        assert items_of_a_run(sender, tmp_path / "worker") == []
+
+
+def test_expired_history_is_a_gap_without_waiting_for_news(
+    lab: Lab, tmp_path: Path
+) -> None:
+    overrides = {"retention": {"max_age": 0.2, "trim_interval": 0.1}}
+    gaps: Queue[PositionError] = Queue()
+    with Cluster(broadcasts=True, data=tmp_path / "a", overrides=overrides) as sender:
+        sender.broadcast(b"expired")
+        lab.wait_for(lambda: not sender.status().entries)
+        seeds = [str(sender.address)]
+        worker = Cluster(seeds=seeds, broadcasts=True, data=tmp_path / "b")
+        worker.subscribe_broadcasts(print, on_gap=gaps.put)
+
+        with worker:
+            assert gaps.get(timeout=WAIT_TIMEOUT)
+
+
+def test_history_that_is_all_delivered_is_no_gap(tmp_path: Path) -> None:
+    with Cluster(broadcasts=True, data=tmp_path / "sender") as sender:
+        send = partial(sender.broadcast, b"recent")
+
+        assert items_of_a_run(sender, tmp_path / "worker", send) == [b"recent"]
+
+
+@both_modes
+def test_left_out_history_is_not_reported_without_on_gap(
+    lab: Lab, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    items: Queue[Item] = Queue()
+    with Cluster(broadcasts=True, data=tmp_path / "sender") as sender:
+        send_history(lab, sender)
+        seeds = [str(sender.address)]
+        worker = Cluster(seeds=seeds, broadcasts=True, data=tmp_path / "worker")
+        worker.subscribe_broadcasts(items.put)
+        iterator = worker.broadcasts()
+
+        with worker:
+            worker.caught_up()
+            for news in (b"news", b"end"):
+                worker.broadcast(news)
+                assert payload_of(items.get(timeout=WAIT_TIMEOUT)) == news
+                assert next(iterator).payload == news
+
+    assert "may have missed" not in caplog.text

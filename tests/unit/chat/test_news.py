@@ -12,7 +12,7 @@ from msgspec import msgpack
 from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.types import MAX_SEQ, Reference
 from gossipchat.chat.core.events import BroadcastRequest
-from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
+from gossipchat.chat.delivery.news import CHECK_INTERVAL, OFFERED_WAIT, WAIT
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.entries import BroadcastPayload, EntryKind
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
@@ -22,6 +22,7 @@ from gossipchat.storage.messages.broadcasts import (
     FIRST_NEWS,
     MAX_PAGE_BYTES,
     POSITION_STEP,
+    UNKNOWN_MS,
     BroadcastTable,
     read_broadcasts,
     read_recent_history,
@@ -319,6 +320,38 @@ def test_latest_history_does_not_wait_for_the_rest_and_keeps_its_place() -> None
     assert payloads(bob, after=saved) == "e"
 
 
+def test_oldest_history_is_known_before_the_backfill_ends() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    broadcast(ann, "abc")
+    offer_history(ann, bob)
+    sent = [
+        each.broadcast.wall_ms for each in read_broadcasts(ann.reader, 0).broadcasts
+    ]
+    *older, newest = ann.batches()
+
+    bob.receive([newest])
+    assert read_broadcasts(bob.reader, 0).oldest_history_ms == sent[-1]
+    bob.receive(older)
+    bob.advance(CHECK_INTERVAL)
+    assert read_broadcasts(bob.reader, 0).oldest_history_ms == sent[0]
+
+
+@pytest.mark.parametrize(("lost", "expected"), [(0, 0), (1, UNKNOWN_MS)])
+def test_history_of_chat_may_have_had_broadcasts_only_if_some_never_arrived(
+    lost: int, expected: int
+) -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    write(ann, "a", "b")
+    offer_history(ann, bob)
+
+    bob.receive(ann.batches()[lost:])
+    bob.advance(OFFERED_WAIT + WAIT)
+
+    assert read_broadcasts(bob.reader, 0).oldest_history_ms == expected
+
+
 def test_history_that_is_offered_after_the_latest_was_numbered_follows_it() -> None:
     ann = chat_node()
     bob = chat_node("bob")
@@ -492,7 +525,7 @@ def test_reading_from_the_start_skips_only_broadcasts_that_were_already_deleted(
 
     assert payloads(bob) == "xyza"
     evict_until("xyz")
-    (first, *rest), known = read_broadcasts(bob.reader, after=0)
+    (first, *rest), known, _ = read_broadcasts(bob.reader, after=0)
 
     evict_until("yz")
     assert read_broadcasts(bob.reader, first.position, known).broadcasts == rest
@@ -515,7 +548,7 @@ def test_expiry_notice_is_kept_while_any_earlier_broadcast_is() -> None:
 
     with pytest.raises(PositionError) as deleted:
         payloads(bob, after=first)
-    (remaining,), known = read_broadcasts(bob.reader, deleted.value.position)
+    (remaining,), known, _ = read_broadcasts(bob.reader, deleted.value.position)
 
     assert remaining.broadcast.payload == b"y"
     with pytest.raises(PositionError, match="may be missing"):
