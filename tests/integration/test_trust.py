@@ -141,6 +141,7 @@ class LocalUserTests(TrustTestCase):
         if users is None:
             self.skipTest("this system does not tell whose a socket is")
         self.node.trust.users = users
+        self.owners = users.owners
         self.reactor.cleanups.callback(users.owners.close)
 
     def bind_as(self, user: int, socket_type: int) -> tuple[socket.socket, Address]:
@@ -186,10 +187,14 @@ class LocalUserTests(TrustTestCase):
     def test_connection_that_another_user_has_closed_is_not_taken_for_roots(
         self,
     ) -> None:
-        tcp, _ = self.bind_as(OTHER_USER, socket.SOCK_STREAM)
+        tcp, address = self.bind_as(OTHER_USER, socket.SOCK_STREAM)
         tcp.connect(self.node.address)
         tcp.sendall(encode_stream(EVENT, None, b""))
+        self.assertEqual(
+            self.owners.of_connection(address, self.node.address), OTHER_USER
+        )
         tcp.close()
+        self.assertIsNone(self.owners.of_connection(address, self.node.address))
 
         self.request(self.start_transport(), self.node.address, PING)
 
