@@ -29,7 +29,7 @@ from gossipchat.gossip.wire.memberlist import (
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import NetContext, TcpConnection
 from gossipchat.member.net.newcomers import MAX_WAIT, Newcomers
-from gossipchat.member.net.trust import EXPLANATIONS, Refusal
+from gossipchat.member.net.trust import EXPLANATIONS, TrustRefusal
 
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
@@ -201,7 +201,7 @@ class MessageStream(TcpConnection):
             self.set_timer(MAX_WAIT, self._refuse_join)
             self._newcomers.add(self, partial(self._answer_join, message))
 
-    def _check_caller(self, request: Message) -> Refusal | None:
+    def _check_caller(self, request: Message) -> TrustRefusal | None:
         trust = self.net.trust
         refusal = trust.check_user(self.address, self.net.bound)
         # Two members that have both restarted find each other with a ping.

@@ -64,7 +64,7 @@ NEWCOMER_PHRASE = "admits new hosts only"
 """Part of every release's refusal of a host that it does not know."""
 
 
-class Refusal(Enum):
+class TrustRefusal(Enum):
     """Why a node refuses a peer. The value is the reason in a link's ``Close``."""
 
     PUBLIC = "public"
@@ -73,19 +73,19 @@ class Refusal(Enum):
 
 
 REASONS = {
-    Refusal.PUBLIC: PUBLIC_REASON,
-    Refusal.NEWCOMER: (
+    TrustRefusal.PUBLIC: PUBLIC_REASON,
+    TrustRefusal.NEWCOMER: (
         f"a node without a key {NEWCOMER_PHRASE} at an address where it has met its"
         " cluster"
     ),
-    Refusal.OTHER_USER: "a node on loopback without a key belongs to its user",
+    TrustRefusal.OTHER_USER: "a node on loopback without a key belongs to its user",
 }
 
 EXPLANATIONS = {
-    Refusal.NEWCOMER: (
-        f"{REASONS[Refusal.NEWCOMER]}; restart that node with its own address as --seed"
+    TrustRefusal.NEWCOMER: (
+        f"{REASONS[TrustRefusal.NEWCOMER]}; restart that node with its own address as --seed"
     ),
-    Refusal.OTHER_USER: (
+    TrustRefusal.OTHER_USER: (
         "it belongs to another user of this host; run as that user, restart that node"
         " with --open (open=True), or give both the same keyring"
     ),
@@ -148,7 +148,7 @@ class Trust:
         self._listed_at = -inf
         self._checked_members = BoundedDict[Address, float]()
         """The ``live_since`` with which each member's UDP port last passed."""
-        self._ignored = BoundedDict[tuple[Refusal, str], float](MAX_IGNORED)
+        self._ignored = BoundedDict[tuple[TrustRefusal, str], float](MAX_IGNORED)
         """When each host or user was last ignored."""
 
     def is_in_range(self, host: str) -> bool:
@@ -171,7 +171,7 @@ class Trust:
         """Check a datagram or a connection in either direction, and note a refusal."""
         if self.is_in_range(host):
             return True
-        self._ignore(Refusal.PUBLIC, host)
+        self._ignore(TrustRefusal.PUBLIC, host)
         return False
 
     # --- Datagrams --------------------------------------------------------------------
@@ -215,7 +215,7 @@ class Trust:
             return True
         return users.trusts(users.owners.of_listener(address))
 
-    def check_user(self, source: Address, local: Address) -> Refusal | None:
+    def check_user(self, source: Address, local: Address) -> TrustRefusal | None:
         """Check whose program has connected to one of the node's ports."""
         users = self.users
         if users is None or not self.is_own(source.host):
@@ -224,8 +224,8 @@ class Trust:
         if users.trusts(user):
             return None
         if user is not None:  # Otherwise the caller has given up waiting.
-            self._ignore(Refusal.OTHER_USER, f"user {user}")
-        return Refusal.OTHER_USER
+            self._ignore(TrustRefusal.OTHER_USER, f"user {user}")
+        return TrustRefusal.OTHER_USER
 
     # --- Networks on which the node does not belong -----------------------------------
 
@@ -250,7 +250,7 @@ class Trust:
         *,
         key: AuthorKey | None = None,
         nodes: Sequence[NodeState] = (),
-    ) -> Refusal | None:
+    ) -> TrustRefusal | None:
         """
         Check a caller that wants more than an ack.
 
@@ -268,8 +268,8 @@ class Trust:
         if is_member or is_seed or self.cluster.has_any_of(nodes):
             self.met_cluster(source.host)
             return None
-        self._ignore(Refusal.NEWCOMER, source.host)
-        return Refusal.NEWCOMER
+        self._ignore(TrustRefusal.NEWCOMER, source.host)
+        return TrustRefusal.NEWCOMER
 
     def met_cluster(self, host: str) -> None:
         """Record that a seed or a known member has answered or called from a host."""
@@ -282,22 +282,22 @@ class Trust:
     def problems(self) -> Iterator[Problem]:
         """Name the hosts and users that have recently been ignored, with the reason."""
         now = self._now()
-        ignored: dict[Refusal, list[str]] = {}
+        ignored: dict[TrustRefusal, list[str]] = {}
         for (refusal, peer), ignored_at in self._ignored.items():
             if abs(now - ignored_at) < WARNING_TTL and self._still_holds(refusal, peer):
                 ignored.setdefault(refusal, []).append(peer)
         for refusal, peers in ignored.items():
             text = f"ignoring {list_names(peers)}, because {REASONS[refusal]}"
-            if refusal is Refusal.NEWCOMER:
+            if refusal is TrustRefusal.NEWCOMER:
                 yield warnings.NEWCOMERS_REFUSED.problem(text)
             else:
                 yield warnings.HOSTS_IGNORED.problem(text, subject=refusal.value)
 
-    def _ignore(self, refusal: Refusal, peer: str) -> None:
+    def _ignore(self, refusal: TrustRefusal, peer: str) -> None:
         self._ignored.put((refusal, peer), self._now())
 
-    def _still_holds(self, refusal: Refusal, peer: str) -> bool:
-        if refusal is not Refusal.NEWCOMER or self.homes is None:
+    def _still_holds(self, refusal: TrustRefusal, peer: str) -> bool:
+        if refusal is not TrustRefusal.NEWCOMER or self.homes is None:
             return True
         # The host may have left that network, or may have met its cluster there.
         is_nearby = self.homes.route(peer) is not None

@@ -6,7 +6,7 @@ from twisted.internet.task import Clock
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.wire.memberlist import OUR_VSN, NodeState, State
 from gossipchat.member.net.homes import MAX_FORMER_HOMES, Homes
-from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Refusal, Trust
+from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Trust, TrustRefusal
 from tests.acquaintances import FakeAcquaintances
 
 OWN = "198.51.100.1"
@@ -97,7 +97,7 @@ def test_caller_is_judged_by_the_local_address_that_routes_to_it() -> None:
 
     assert trust.check_host(OFFICE) is None
     assert trust.check_host(Address("127.0.0.1", 1)) is None
-    assert trust.check_host(GUEST) is Refusal.NEWCOMER
+    assert trust.check_host(GUEST) is TrustRefusal.NEWCOMER
     assert GUEST.host in details(trust)[0]
 
     trust.met_cluster(GUEST.host)
@@ -133,7 +133,7 @@ def test_member_on_this_host_says_nothing_about_the_network() -> None:
 
     trust.met_cluster(OWN)
 
-    assert trust.check_host(NEIGHBOR) is Refusal.NEWCOMER
+    assert trust.check_host(NEIGHBOR) is TrustRefusal.NEWCOMER
 
 
 def test_live_member_is_heard_while_routes_cannot_be_looked_up() -> None:
