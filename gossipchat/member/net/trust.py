@@ -83,8 +83,8 @@ REASONS = {
 
 EXPLANATIONS = {
     TrustRefusal.NEWCOMER: (
-        f"{REASONS[TrustRefusal.NEWCOMER]}; restart that node with its own address as"
-        " --seed"
+        f"{REASONS[TrustRefusal.NEWCOMER]}; if this is its cluster's network, restart"
+        " that node with its own address on it as --seed"
     ),
     TrustRefusal.OTHER_USER: (
         "it belongs to another user of this host; run as that user, restart that node"
