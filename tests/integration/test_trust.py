@@ -201,6 +201,12 @@ class LocalUserTests(TrustTestCase):
         received = self.node.wait_for(StreamReceived)
         self.assertEqual([each.message for each in received], [PING])
 
+    def test_socket_that_is_bound_to_the_loopback_interface_has_an_owner(self) -> None:
+        udp, address = self.bind_as(OTHER_USER, socket.SOCK_DGRAM)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+
+        self.assertEqual(self.owners.of_udp(address, self.node.address), OTHER_USER)
+
     def test_nothing_is_sent_to_another_users_ports(self) -> None:
         _, udp_address = self.bind_as(OTHER_USER, socket.SOCK_DGRAM)
         listener, tcp_address = self.bind_as(OTHER_USER, socket.SOCK_STREAM)

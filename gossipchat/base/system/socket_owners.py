@@ -11,15 +11,16 @@ from gossipchat.base.types import Address
 NETLINK_SOCK_DIAG = 4
 SOCK_DIAG_BY_FAMILY = 20
 NLM_F_REQUEST = 1
+LOOPBACK_IFINDEX = 1
 ALL_STATES = 0xFFFFFFFF
 NO_COOKIE = b"\xff" * 8
 
 _HEADER = struct.Struct("=IHH8x")
 """``struct nlmsghdr``: the length, the type and the flags."""
 
-_REQUEST = struct.Struct("=BB2xI2s2s16s16s4x8s")
+_REQUEST = struct.Struct("=BB2xI2s2s16s16sI8s")
 """``struct inet_diag_req_v2``: the family, the protocol, the states, the source and
-destination ports, the source and destination addresses, and the cookie."""
+destination ports, the two addresses, the interface and the cookie."""
 
 _RESPONSE = struct.Struct("=6xH56xII")
 """``struct inet_diag_msg``: the destination port, the user and the inode."""
@@ -76,6 +77,7 @@ class SocketOwners:
             destination.port.to_bytes(2),
             source.packed,
             destination.packed,
+            LOOPBACK_IFINDEX,  # Otherwise a socket that is bound to it is not found.
             NO_COOKIE,
         )
         size = _HEADER.size + len(request)
