@@ -40,7 +40,8 @@ def test_gossip_that_overtakes_a_slow_seeds_list_does_not_complete_the_join() ->
     with crowd, Cluster(seeds=[str(crowd.seed)], overrides=patient) as cluster:
         with socket.socket(type=socket.SOCK_DGRAM) as sender:
             sender.sendto(encode(alive), cluster.address)
-        wait_until(lambda: len(cluster.members()) == 2, "the gossip", PATIENCE)
+            # The member ignores a datagram whose socket is closed, and so has no user.
+            wait_until(lambda: len(cluster.members()) == 2, "the gossip", PATIENCE)
 
         with pytest.raises(WaitTimeoutError, match="member list"):
             cluster.joined(2 * MEMBER_LIST_WAIT)
