@@ -199,12 +199,13 @@ def test_flood_alert_fires_for_sustained_garbage_but_not_for_heavy_chat(
         target = metric(bert, dropped) + 2500
 
         def send_burst() -> bool:
-            with socket.socket(type=socket.SOCK_DGRAM) as attacker:
-                for _ in range(2500):
-                    attacker.sendto(b"\xee" + os.urandom(40), bert.socket_address)
+            for _ in range(2500):
+                attacker.sendto(b"\xee" + os.urandom(40), bert.socket_address)
             return metric(bert, dropped) >= target
 
-        lab.wait_for(send_burst, "the garbage is counted")
+        # The node does not even decode a datagram whose socket has been closed.
+        with socket.socket(type=socket.SOCK_DGRAM) as attacker:
+            lab.wait_for(send_burst, "the garbage is counted")
 
     def send_both() -> None:
         send_garbage()
