@@ -130,9 +130,11 @@ class FakeMember:
         return reader.finish()
 
     def send_stream(self, address: str, message: Message) -> None:
-        """Send a message over TCP without waiting for a response."""
+        """Send a message over TCP, and wait until the recipient has read it."""
         with _connect(address) as stream:
             stream.sendall(encode_stream(message, self._keyring))
+            # A node without a key ignores a socket that is closed, and so has no user.
+            stream.recv(1)
 
 
 def encoded_ping(seq_no: int) -> bytes:

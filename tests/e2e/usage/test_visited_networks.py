@@ -53,7 +53,9 @@ def wait_until_admitted(lab: NamespaceLab, host: Host, node: NodeProcess) -> Non
     assert "newcomers_refused" not in str(host.status()["warnings"])
 
 
-@pytest.mark.parametrize("has_seed", [True, False])
+@pytest.mark.parametrize(
+    "has_seed", [True, pytest.param(False, marks=pytest.mark.soak)]
+)
 def test_node_that_restarts_elsewhere_admits_nobody_until_a_member_answers(
     wired: NamespaceLab, laptop: Host, has_seed: bool
 ) -> None:
@@ -122,7 +124,9 @@ def test_node_that_moves_within_its_clusters_network_belongs_at_its_new_address(
     wait_until_admitted(wired, laptop, wired.start("new", *OPEN, "--seed", address))
 
 
-@pytest.mark.parametrize("remedy", ["own seed", "join"])
+@pytest.mark.parametrize(
+    "remedy", ["own seed", pytest.param("join", marks=pytest.mark.soak)]
+)
 def test_refusals_advice_works_and_the_node_remembers_the_address(
     wired: NamespaceLab, laptop: Host, remedy: str
 ) -> None:
