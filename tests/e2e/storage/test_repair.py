@@ -53,7 +53,8 @@ def restart_and_recover(
     message with a new arrival number. Returns the new path of the corrupt file.
     """
     node.restart()
-    (moved_file,) = node.data_dir.glob("gossipchat.db.damaged-*")
+    # While the node salvages the file, SQLite keeps "-wal" and "-shm" files beside it.
+    (moved_file,) = node.data_dir.glob("gossipchat.db.damaged-*[0-9]")
     node.lab.wait_for(lambda: node.ids() == sent_ids, "the history is restored")
     assert any(
         str(moved_file) in warning["text"] for warning in node.status()["warnings"]
