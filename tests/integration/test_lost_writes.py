@@ -5,6 +5,7 @@ import logging
 import socket
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -180,16 +181,36 @@ class SeedGoesTests(IntegrationTestCase):
 class GraceTests(IntegrationTestCase):
     """The grace is longer than the tests' timeout, so none of them waits it out."""
 
-    async def test_write_reaches_a_seed_that_returns_during_the_leave(self) -> None:
-        data = self.make_directory()
+    async def strand_write(
+        self, grace: float, data: Path
+    ) -> tuple[TwistedCluster, TwistedCluster]:
+        """Return a seed that kept ``data`` and left, and a member that wrote later."""
         seed = await self.start_member("seed", data=data)
-        job = await self.start_member("job", seed, grace=600)
+        job = await self.start_member("job", seed, grace=grace)
         store = await job.kv()
         await seed.leave()
         await store.put("key", b"value")
+        return seed, job
+
+    async def test_write_reaches_a_seed_that_returns_during_the_leave(self) -> None:
+        data = self.make_directory()
+        seed, job = await self.strand_write(grace=600, data=data)
 
         leaving = job.leave()
         seed = await self.start_member("seed", data=data, listen=str(seed.address))
+        await leaving
+
+        self.assertEqual((await seed.kv(stale=True)).get("key"), b"value")
+
+    async def test_each_member_waits_for_its_own_grace(self) -> None:
+        """The patient member starts to leave first, and outwaits the hasty one."""
+        seed, patient = await self.strand_write(grace=600, data=self.make_directory())
+        _, hasty = await self.strand_write(grace=0.1, data=self.make_directory())
+
+        leaving = patient.leave()
+        with self.assertRaises(WriteLostError):
+            await hasty.leave()
+        seed = await self.start_member("replacement", listen=str(seed.address))
         await leaving
 
         self.assertEqual((await seed.kv(stale=True)).get("key"), b"value")
