@@ -16,6 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
+from testbed.lab.fork_server import NO_CHAT
 from testbed.lab.output import CommandResult
 from testbed.lab.waiting import COMMAND_TIMEOUT
 
@@ -51,7 +52,8 @@ class ForkedProcess:
         }
         read_end, write_end = os.pipe()
         descriptors = [*(stream.fileno() for stream in streams), write_end]
-        socket.send_fds(_server(), [json.dumps(request).encode()], descriptors)
+        server = _server(has_chat=NO_CHAT not in argv)
+        socket.send_fds(server, [json.dumps(request).encode()], descriptors)
         os.close(write_end)
         self._reports = open(read_end, "rb", buffering=0)  # noqa: SIM115
         self._lock = threading.Lock()
@@ -118,12 +120,13 @@ def run_forked(
 
 
 @cache
-def _server() -> socket.socket:
-    """Start this process's fork server, and return the socket for its requests."""
+def _server(*, has_chat: bool) -> socket.socket:
+    """Start a fork server for this process, and return the socket for its requests."""
+    options = [] if has_chat else [NO_CHAT]
     requests, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with server_end:
         server = subprocess.Popen(
-            [sys.executable, "-P", SERVER_SCRIPT],
+            [sys.executable, "-P", SERVER_SCRIPT, *options],
             stdin=server_end.fileno(),
             stdout=subprocess.DEVNULL,
             env={"LANG": "C.UTF-8"},

@@ -261,11 +261,16 @@ class Lab:
             assert condition(), f"no longer true: {description}"
             pause(POLL_INTERVAL * 5)
 
-    def run(self, *command: str, stdin: str | None = None) -> CommandResult:
+    def run(self, *command: str, stdin: str = "") -> CommandResult:
         """Run a command to completion and capture its output."""
+        argv = [find_program(command[0]), *command[1:]]
+        if self._can_fork(command):
+            return run_forked(
+                argv, stdin=stdin, directory=self.home, environment=self.environment()
+            )
         result = subprocess.run(
-            [find_program(command[0]), *command[1:]],
-            input=stdin if stdin is not None else "",
+            argv,
+            input=stdin,
             capture_output=True,
             text=True,
             cwd=self.home,
@@ -276,15 +281,8 @@ class Lab:
         return CommandResult(result.returncode, result.stdout, result.stderr)
 
     def run_client(self, *words: str, stdin: str = "") -> CommandResult:
-        """Run ``gossipchat WORDS`` like ``run``, but forked if the lab allows it."""
-        if not self.forks_nodes:
-            return self.run("gossipchat", *words, stdin=stdin)
-        return run_forked(
-            [find_program("gossipchat"), *words],
-            stdin=stdin,
-            directory=self.home,
-            environment=self.environment(),
-        )
+        """Run ``gossipchat WORDS`` to completion and capture its output."""
+        return self.run("gossipchat", *words, stdin=stdin)
 
     def spawn_client(self, *words: str, output: IO[bytes]) -> Process:
         """Start ``gossipchat WORDS`` like ``spawn``, but forked if the lab allows."""
@@ -312,15 +310,13 @@ class Lab:
         self, name: str, command: tuple[str, ...], output: IO[bytes]
     ) -> Process:
         """Start the named member's process on its host."""
-        can_fork = (
-            command[: len(TWISTD_FOREGROUND)] == TWISTD_FOREGROUND
-            and not self.command_prefixes.get(name)
-            # Such a node must work without the modules that the server has imported.
-            and "--no-chat" not in command
-        )
-        if not (self.forks_nodes and can_fork):
+        if self.command_prefixes.get(name) or not self._can_fork(command):
             return self.spawn(*self.command_prefix(name), *command, output=output)
         return self._fork(command, output, self.namespace_of(name))
+
+    def _can_fork(self, command: tuple[str, ...]) -> bool:
+        is_node = command[: len(TWISTD_FOREGROUND)] == TWISTD_FOREGROUND
+        return self.forks_nodes and (is_node or command[0] == "gossipchat")
 
     def _fork(
         self, command: Sequence[str], output: IO[bytes], namespace: str | None

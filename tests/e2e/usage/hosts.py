@@ -54,11 +54,17 @@ class Host:
         self.lab.wait_for(lambda: not is_running(pid), "the daemon has exited")
 
     def status(self) -> Row:
-        return self.check("gossipchat status --json").rows[0]
+        return self._ask("status")[0]
 
     def alive_addresses(self) -> set[str]:
-        members = self.check("gossipchat members --json").rows
+        members = self._ask("members")
         return {member["address"] for member in members if member["status"] == "alive"}
+
+    def _ask(self, command: str) -> list[Row]:
+        """Run a command without a shell, which is cheap enough for polling."""
+        result = self.lab.run_client(command, "--json", f"--data={self.data_dir}")
+        assert result.returncode == 0, result
+        return result.rows
 
     def wait_until_healthy_with(self, *addresses: str) -> None:
         """Wait until exactly these members are alive and the node is healthy."""
