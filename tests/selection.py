@@ -8,6 +8,9 @@ import pytest
 MAIN_SUITE = "main_suite"
 """The marker of every test that ``make test`` and a bare ``pytest`` run."""
 
+BEFORE_RELEASE = (pytest.mark.soak, pytest.mark.repetition)
+"""The markers of another seed or size for a test that CI runs."""
+
 TESTS = Path(__file__).parent
 
 _SLOW_MODULE = re.compile(

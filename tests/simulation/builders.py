@@ -16,6 +16,7 @@ import pytest
 
 from gossipchat.gossip.membership.events import MemberChanged, Status
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from tests.selection import BEFORE_RELEASE
 
 ALIVE = Status.ALIVE
 SUSPECT = Status.SUSPECT
@@ -23,7 +24,7 @@ DEAD = Status.DEAD
 LEFT = Status.LEFT
 
 
-def seeds(count: int, *, in_ci: int = 2) -> pytest.MarkDecorator:
+def seeds(count: int, *, in_ci: int = 1) -> pytest.MarkDecorator:
     """
     Parametrize a test with the first few random seeds.
 
@@ -32,7 +33,8 @@ def seeds(count: int, *, in_ci: int = 2) -> pytest.MarkDecorator:
 
     Args:
         count: The number of seeds.
-        in_ci: How many of them CI runs. The rest are left to ``make soak``.
+        in_ci: How many of them CI runs. ``make release-check`` runs the next one, and
+            ``make soak`` all the rest.
     """
     single_seed = os.environ.get("GOSSIPCHAT_SEED")
     if single_seed:
@@ -42,8 +44,10 @@ def seeds(count: int, *, in_ci: int = 2) -> pytest.MarkDecorator:
         return pytest.mark.parametrize("seed", range(int(other_count)))
     in_ci = min(in_ci, count)
     full = [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, in_ci)]
-    soak = [pytest.param(seed, marks=pytest.mark.soak) for seed in range(in_ci, count)]
-    return pytest.mark.parametrize("seed", [0, *full, *soak])
+    later = range(in_ci, count)
+    release = [pytest.param(seed, marks=BEFORE_RELEASE) for seed in later[:1]]
+    soak = [pytest.param(seed, marks=pytest.mark.soak) for seed in later[1:]]
+    return pytest.mark.parametrize("seed", [0, *full, *release, *soak])
 
 
 def start_cluster(

@@ -106,7 +106,7 @@ def test_node_with_a_limited_cpu_survives_a_pause_and_a_restart() -> None:
 
 @pytest.mark.full
 @pytest.mark.promise("detection")
-@seeds(5, in_ci=1)
+@seeds(5)
 def test_starved_member_catches_up_and_nobody_blames_the_network(seed: int) -> None:
     cluster = SimulatedCluster(seed)
     cluster.start_converged(16, with_chat=False)

@@ -62,7 +62,7 @@ def naming_each_other(name: str, others: Iterable[str]) -> dict[str, set[str]]:
 # --- Warnings -------------------------------------------------------------------------
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 @pytest.mark.parametrize("size", [3, pytest.param(16, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("sender", ["n0", "n2"])
 @pytest.mark.parametrize(
@@ -418,7 +418,7 @@ def test_members_with_no_link_between_their_groups_dial_instead_of_warning() -> 
     assert warned(cluster) == {}
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 @pytest.mark.parametrize("size", [2, 8])
 @pytest.mark.parametrize("fault", ["pause", "sleep"])
 def test_pauses_and_sleep_cause_no_warning(seed: int, size: int, fault: str) -> None:
@@ -433,7 +433,7 @@ def test_pauses_and_sleep_cause_no_warning(seed: int, size: int, fault: str) -> 
     cluster.run(45)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 def test_partition_and_crash_are_left_to_membership(seed: int) -> None:
     cluster = start_cluster(seed, 6)
     forbid_warnings(cluster)
@@ -444,7 +444,7 @@ def test_partition_and_crash_are_left_to_membership(seed: int) -> None:
     cluster.run(45)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 @pytest.mark.parametrize(("delay", "loss"), [(0.32, 0.05), (0.6, 0.1), (0.01, 0.3)])
 def test_satellite_and_lossy_links_cause_no_warning(
     seed: int, delay: float, loss: float
@@ -456,7 +456,7 @@ def test_satellite_and_lossy_links_cause_no_warning(
     send_messages(cluster, ["n0", "n2"], count=60, interval=1.5)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 def test_slow_link_with_a_large_backlog_causes_no_warning(seed: int) -> None:
     cluster = SimulatedCluster(seed, NetworkConditions.uniform(0.1, 0.01))
     forbid_warnings(cluster)
@@ -470,7 +470,7 @@ def test_slow_link_with_a_large_backlog_causes_no_warning(seed: int) -> None:
     assert 0 < len(newcomer.history()) < 400
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 def test_busy_host_causes_no_warning(seed: int) -> None:
     cluster = start_cluster(seed, 4)
     forbid_warnings(cluster)
@@ -478,7 +478,7 @@ def test_busy_host_causes_no_warning(seed: int) -> None:
     send_messages(cluster, ["n0", "n1"], count=60, interval=1)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 def test_members_behind_nat_cause_no_warning(seed: int) -> None:
     """Bob's network lets him reach only one relay, and Ann's router keeps rebooting."""
     cluster = start_team(seed)

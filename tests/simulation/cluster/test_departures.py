@@ -21,7 +21,7 @@ def stop(cluster: SimulatedCluster, names: str) -> None:
         cluster.run(1)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 @pytest.mark.parametrize("kind", ["", MEMBER_KIND])
 @pytest.mark.parametrize(
     ("stopped", "started"), [("cba", "ac"), ("cb", "c"), ("edcba", "cdea")]
@@ -40,7 +40,7 @@ def test_restarted_nodes_learn_that_a_member_left_after_them(
     assert "b" not in members_reported_as(cluster, DEAD)
 
 
-@seeds(3, in_ci=1)
+@seeds(3)
 @pytest.mark.parametrize("restarted", ["", "c"])
 @pytest.mark.parametrize("started", ["cb", "bc"])
 def test_crash_after_a_rejoin_overrides_an_earlier_leave(

@@ -19,7 +19,7 @@ PODS = Style(has_names=True, has_data=False, has_fixed_ports=False, has_agent=Fa
 
 
 @pytest.mark.promise("restarts")
-@seeds(20, in_ci=1)
+@seeds(20)
 @pytest.mark.parametrize("style", STYLES, ids=str)
 def test_members_agree_on_who_is_running_after_each_deploy(
     seed: int, style: Style
@@ -66,7 +66,7 @@ def fleet_with_a_drain(seed: int, style: Style = PODS) -> SimulatedFleet:
     return fleet
 
 
-@seeds(10, in_ci=2)
+@seeds(10)
 def test_draining_member_gets_no_keys_back_after_a_partition(seed: int) -> None:
     fleet = fleet_with_a_drain(seed)
     cluster = fleet.cluster
@@ -83,7 +83,7 @@ def test_draining_member_gets_no_keys_back_after_a_partition(seed: int) -> None:
     assert kinds == [ChangeKind.JOINED, ChangeKind.LEFT]
 
 
-@seeds(10, in_ci=2)
+@seeds(10)
 def test_newcomer_learns_of_a_drain_that_a_serf_agent_lists_as_a_join(
     seed: int,
 ) -> None:
@@ -98,7 +98,7 @@ def test_newcomer_learns_of_a_drain_that_a_serf_agent_lists_as_a_join(
     assert cluster.run_until(lambda: membership.is_leaving(NodeName("w0")), timeout=8)
 
 
-@seeds(10, in_ci=2)
+@seeds(10)
 def test_early_successor_gets_the_name_only_after_the_drain(seed: int) -> None:
     """The successor's join intent must not cancel the leave that has the same name."""
     fleet = fleet_with_a_drain(seed)

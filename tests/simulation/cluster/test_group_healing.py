@@ -18,6 +18,7 @@ from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.teams import SimulatedTeam
 from testbed.simulator.work import Work
+from tests.selection import BEFORE_RELEASE
 from tests.simulation.builders import DEAD, seeds
 
 pytestmark = pytest.mark.full
@@ -81,7 +82,12 @@ def count_link_ends(cluster: SimulatedCluster) -> int:
 
 @pytest.mark.parametrize(
     ("seconds", "activity"),
-    [(12, "no chat"), (12, "messages"), (3, "messages"), (3, "stall")],
+    [
+        (12, "no chat"),
+        pytest.param(12, "messages", marks=BEFORE_RELEASE),
+        (3, "messages"),
+        (3, "stall"),
+    ],
 )
 def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
     seconds: int, activity: str
@@ -169,7 +175,7 @@ def test_short_partition_of_a_busy_cluster_causes_no_false_deaths(seconds: int) 
     assert refutations <= len(cluster.nodes) / 4
 
 
-@seeds(4, in_ci=1)
+@seeds(4)
 @pytest.mark.parametrize("seconds", [3, 12])
 def test_three_way_partition_heals(seed: int, seconds: int) -> None:
     cluster, sides = start_sides(seed, count=3)
@@ -179,7 +185,7 @@ def test_three_way_partition_heals(seed: int, seconds: int) -> None:
     check_clean_recovery(cluster, sides)
 
 
-@seeds(4, in_ci=1)
+@seeds(4)
 def test_one_way_partition_heals(seed: int) -> None:
     cluster, sides = start_sides(seed)
     for source, target in product(*sides):
@@ -192,7 +198,7 @@ def test_one_way_partition_heals(seed: int) -> None:
     check_clean_recovery(cluster, sides)
 
 
-@seeds(4, in_ci=1)
+@seeds(4)
 def test_flapping_partition_heals(seed: int) -> None:
     cluster, sides = start_sides(seed)
     rng = cluster.scheduler.rng
@@ -205,7 +211,7 @@ def test_flapping_partition_heals(seed: int) -> None:
 
 
 @pytest.mark.promise("detection")
-@seeds(4, in_ci=1)
+@seeds(4)
 def test_member_that_dies_during_a_heal_is_detected(seed: int) -> None:
     """The heal vouches for the member, and is large enough to interrupt probing."""
     cluster, sides = start_sides(seed, size=34)
@@ -217,7 +223,7 @@ def test_member_that_dies_during_a_heal_is_detected(seed: int) -> None:
     assert cluster.run_until(lambda: cluster.all_consider(DEAD, "n5"), timeout=3)
 
 
-@seeds(4, in_ci=1)
+@seeds(4)
 def test_nobody_vouches_for_a_group_that_has_really_failed(seed: int) -> None:
     """A member that is only paused answers while the others are being detected."""
     cluster, (survivors, victims) = start_sides(seed)

@@ -379,13 +379,13 @@ def test_member_with_a_lower_limit_refuses_rows_and_gets_them_once_they_fit() ->
 # --- Loading --------------------------------------------------------------------------
 
 
-@seeds(6, in_ci=1)
+@seeds(6)
 @pytest.mark.parametrize("twist", Twist)
 def test_members_that_start_together_open_all_keys(twist: Twist, seed: int) -> None:
     run_joint_start(seed, workers=16, twist=twist)
 
 
-@seeds(6, in_ci=1)
+@seeds(6)
 def test_many_members_that_start_together_open_all_keys(seed: int) -> None:
     run_joint_start(seed, workers=64)
 

@@ -60,7 +60,7 @@ def heals(cluster: SimulatedCluster) -> bool:
     return cluster.run_until(cluster.membership_converged, timeout=30)
 
 
-@seeds(5, in_ci=1)
+@seeds(5)
 @pytest.mark.parametrize(
     "missed",
     [
@@ -242,7 +242,7 @@ def test_partition_heals_after_dead_timeout_has_emptied_both_lists() -> None:
     assert heals(cluster)
 
 
-@seeds(5, in_ci=1)
+@seeds(5)
 def test_fleet_whose_workers_keep_vanishing_becomes_healthy(seed: int) -> None:
     """More workers vanish within five minutes than the fleet ever has."""
     cluster = fleet("abc", seed)

@@ -152,7 +152,7 @@ def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> N
     assert cluster.run_until(caught_up(cluster, "joiner"), timeout=120)
 
 
-@seeds(2, in_ci=1)
+@seeds(2)
 def test_node_on_a_slow_link_does_not_delay_other_nodes(seed: int) -> None:
     cluster = start_cluster(seed, size=5)
     cluster.links.bandwidth_limits["n4"] = 20_000

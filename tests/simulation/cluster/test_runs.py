@@ -32,7 +32,7 @@ def wait_for_current_run(cluster: SimulatedCluster, name: str) -> None:
     assert cluster.run_until(is_known, timeout=5)
 
 
-@seeds(10, in_ci=1)
+@seeds(10)
 def test_quick_restarts_reach_every_member_without_a_death(seed: int) -> None:
     cluster = start_cluster(seed)
 
@@ -43,7 +43,7 @@ def test_quick_restarts_reach_every_member_without_a_death(seed: int) -> None:
     assert not members_reported_as(cluster, DEAD)
 
 
-@seeds(10, in_ci=1)
+@seeds(10)
 @pytest.mark.parametrize("seconds_before_heal", [0, 10])
 def test_run_that_started_during_a_partition_is_known_after_the_heal(
     seed: int, seconds_before_heal: float
@@ -73,7 +73,7 @@ def test_record_of_an_earlier_run_does_not_revive_a_member_that_left() -> None:
     assert cluster.all_consider(LEFT, "b")
 
 
-@seeds(5, in_ci=1)
+@seeds(5)
 def test_member_that_left_returns_from_a_backup_with_a_lower_incarnation(
     seed: int,
 ) -> None:

@@ -83,7 +83,7 @@ def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> No
 
 
 @pytest.mark.full
-@seeds(12, in_ci=2)
+@seeds(12)
 @pytest.mark.parametrize(
     "create",
     [
@@ -102,7 +102,7 @@ def test_random_blocked_links_cause_no_missing_or_false_warning(
 
 @pytest.mark.full
 @pytest.mark.promise("partitions")
-@seeds(16, in_ci=2)
+@seeds(16)
 @pytest.mark.parametrize(
     "create", [PartialScenario, PartialNatScenario, PartialTeamScenario]
 )
@@ -142,13 +142,13 @@ def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> 
 
 
 @pytest.mark.full
-@seeds(8, in_ci=2)
+@seeds(8)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
 
 
 @pytest.mark.full
-@seeds(4, in_ci=2)
+@seeds(4)
 def test_random_faults_in_a_team_with_nat_and_files_violate_no_guarantee(
     seed: int,
 ) -> None:

@@ -64,7 +64,7 @@ CASES = {
 }
 
 
-@seeds(5, in_ci=1)
+@seeds(5)
 @pytest.mark.parametrize("name", CASES)
 def test_warning_never_lapses_while_a_steady_flow_is_stuck(
     name: str, seed: int
