@@ -161,12 +161,18 @@ def test_node_stops_cleanly_if_its_socket_cannot_be_deleted(
     """A disk cannot be remounted read-only while in use, so a second mount hides it."""
     sick = lab.start("sick")
     sick.say("before")
+    # The storage's reader opens the WAL with its first query.
+    assert sick.texts() == ["before"]
+
+    # A file that the node opened between the two commands would make the mount busy.
+    sick.freeze()
     subprocess.run(["mount", "--bind", disk, disk], check=True)
     try:
         subprocess.run(["mount", "-o", "remount,bind,ro", disk], check=True)
+        sick.thaw()
         assert sick.stop() == 0
     finally:
-        subprocess.run(["umount", disk], check=True)
+        subprocess.run(["umount", "--lazy", disk], check=True)
 
     assert "Traceback" not in sick.output()
     sick.restart()
