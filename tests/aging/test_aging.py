@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.base.warnings import OVERLOADED
 from gossipchat.chat.core.events import RevocationsFound
 from gossipchat.node.services.alerts.webhooks import URL_PATH
 from testbed.aging.ledger import Ledger, Shown
 from testbed.aging.real_nodes import install, new_fast_directory, read_everything
 from testbed.aging.server import ALERT_ROOM, SERVER, RunningServer, TeamWithServer
 from testbed.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
-from testbed.lab import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess, Row
 from testbed.lab.invites import invite
 from testbed.lab.webhooks import post
 from tests.compat.contents import download
@@ -234,9 +235,20 @@ def check_aging(lab: Lab, team: TeamWithServer) -> None:
     message, content = team.oldest_file
     assert download(newcomer, str(message)) == content
     for node in (*nicks, server):
-        status = node.status()
+        status = status_after_overload(node)
         assert status["warnings"] == []
         assert status["healthy"]
+
+
+def status_after_overload(node: NodeProcess) -> Row:
+    """Return a node's status once it no longer warns that its host is too busy."""
+
+    def status_if_calm() -> Row | None:
+        status = node.status()
+        codes = [warning["code"] for warning in status["warnings"]]
+        return None if OVERLOADED.code in codes else status
+
+    return node.lab.wait_for(status_if_calm)
 
 
 def post_alerts(team: TeamWithServer, server: NodeProcess) -> None:
