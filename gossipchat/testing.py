@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address
+from gossipchat.cluster.member.net.firewall import FIREWALL, Partition
 from gossipchat.library.base import BaseCluster
-from gossipchat.member.net.firewall import FIREWALL, Partition
 
 __all__ = ["partition"]
 

@@ -9,8 +9,8 @@ from PIL import ExifTags, Image, ImageCms, PngImagePlugin
 
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.cluster.member.async_utils import deferred
 
 PIECE_BYTES = 50_000
 """This is not a multiple of the chunk size, so that pieces straddle chunks."""

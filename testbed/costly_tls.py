@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from OpenSSL import SSL
 
-from gossipchat.member.net.links.handshake import make_tls_context
+from gossipchat.cluster.member.net.links.handshake import make_tls_context
 from testbed.greetings import TLS_RECORD_BYTES, vector
 
 # The types of records and messages (RFC 8446, sections 5.1 and 4).

@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Self
 
-from gossipchat.storage.engine import database
+from gossipchat.chat.storage.engine import database
 
 
 def memory_database() -> sqlite3.Connection:

@@ -7,8 +7,8 @@ import msgpack
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from gossipchat.gossip.wire.frames import LENGTH_BYTES
-from gossipchat.member.net.joins import JOIN_MARKER
+from gossipchat.cluster.member.net.joins import JOIN_MARKER
+from gossipchat.cluster.wire.frames import LENGTH_BYTES
 
 ENDLESS_BYTES = 1_000_000
 """The size of a greeting that never ends. It is larger than a socket's buffers."""

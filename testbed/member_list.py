@@ -5,17 +5,17 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.core.members import LocalNode, MemberRecord, Members
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.members import LocalNode, MemberRecord, Members
+from gossipchat.cluster.membership.events import (
     ListChange,
     Member,
     MemberChanged,
     MemberForgotten,
     Status,
 )
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.memberlist import State
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.memberlist import State
 
 ADDRESS = Address("127.0.0.1", 7946)
 

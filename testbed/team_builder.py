@@ -8,11 +8,11 @@ from gossipchat.base.system.data_files import (
     TEAM_DIRECTORY,
     TEAM_STATE_FILE,
 )
-from gossipchat.member.data_dir import Identity
-from gossipchat.member.state_files import write_file
-from gossipchat.node.datadir.hosted_keys import HostedFile
-from gossipchat.node.datadir.team_files import encode_team
-from gossipchat.team.stored import StoredTeam
+from gossipchat.chat.node.datadir.hosted_keys import HostedFile
+from gossipchat.chat.node.datadir.team_files import encode_team
+from gossipchat.chat.team.stored import StoredTeam
+from gossipchat.cluster.member.data_dir import Identity
+from gossipchat.cluster.member.state_files import write_file
 from testbed.simulator.encryption import encryption_key_for
 from testbed.simulator.roster_builder import RosterBuilder
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.wire.memberlist import NodeState
+from gossipchat.cluster.wire.memberlist import NodeState
 
 
 @dataclass

@@ -4,9 +4,9 @@ import os
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.core.encryption import NodeCipher
-from gossipchat.team.encryption_keys import Readers, SignedEncryptionKey, seal
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.protocol.core.encryption import NodeCipher
+from gossipchat.chat.team.encryption_keys import Readers, SignedEncryptionKey, seal
+from gossipchat.chat.team.roster.statements import public_key_of
 from testbed.simulator.encryption import encryption_key_for
 
 

@@ -31,23 +31,32 @@ from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.status import CheckStatus, MemoryStatus, NodeStatus, StorageStatus
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.events import SendRequest
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
 from gossipchat.chat.model.conversation import Conversation, PublicRoom, parse_room
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.gossip.effects import BatchesArrived, Publish
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.team.enrollment import Enrollment
+from gossipchat.chat.node.services.team.invites import InviteManager
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.effects import BatchesArrived, Publish
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.membership.events import (
     KeysResult,
     Member,
     MemberChanged,
@@ -57,18 +66,9 @@ from gossipchat.gossip.membership.events import (
     Reachability,
     Status,
 )
-from gossipchat.gossip.routing.events import Route, RouteKind
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.changes import UserEvent
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.team.enrollment import Enrollment
-from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.startup import StoredState
-from gossipchat.team.person import PersonId
+from gossipchat.cluster.routing.events import Route, RouteKind
+from gossipchat.cluster.wire.datagrams import DatagramMessage, SendDatagram
+from gossipchat.cluster.wire.keyring import KeyRing, format_key
 from testbed.deferreds import result_of
 from testbed.inline import (
     ChatOnlyPeer,

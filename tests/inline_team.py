@@ -20,31 +20,31 @@ from msgspec import msgpack
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.team.host import DeviceOffer, OfferDevice
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.client.connection import JsonObject
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     SendDatagram,
     TypingDatagram,
 )
-from gossipchat.gossip.wire.frames import Batches, Frame
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.team.host import DeviceOffer, OfferDevice
-from gossipchat.storage.startup import StoredState
-from gossipchat.team.person import OWNER, person_id
+from gossipchat.cluster.wire.frames import Batches, Frame
 from testbed.inline import LogPeer
 from testbed.member_list import ManualMemberList, listed
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 TICK = 0.05
 """Seconds by which the clocks advance between two rounds of delivering frames."""

@@ -1,5 +1,5 @@
 """Twisted's global reactor, with a type that mypy can check."""
 
-from gossipchat.member.async_utils import global_reactor
+from gossipchat.cluster.member.async_utils import global_reactor
 
 reactor = global_reactor()

@@ -6,17 +6,17 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.room_roster import (
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.protocol.core.room_roster import (
     AccountHost,
     RoomChange,
     RoomStatement,
     RoomTerms,
     new_room,
 )
-from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, PersonId, person_id
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.roster.statements import (
     RosterGrant,
     RosterStatement,
     StatementId,

@@ -25,7 +25,7 @@ from bench.harness.missing import describe_missing
 from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import Access, System
 from bench.harness.usage import available_memory
-from gossipchat.gossip.wire.keyring import format_key
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab.namespaces import NamespaceLab
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
 from testbed.network.packet_filter import PacketFilter

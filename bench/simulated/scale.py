@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from functools import partial
 from math import ceil, inf
 
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.host import Traffic

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from functools import cache
 from importlib.resources import files
 
-_TABLE_FILE = "frontends/web/static/vendor/emoji.js"
-_SLACK_FILE = "frontends/web/static/vendor/slack-emoji.json"
+_TABLE_FILE = "server/web/static/vendor/emoji.js"
+_SLACK_FILE = "server/web/static/vendor/slack-emoji.json"
 
 # Shorter words, and those that start with a digit, are usually smileys or ports.
 _PARTIAL_NAME = re.compile(r":(?P<name>[a-z][\w+-]+|[+-]1|100):?", re.ASCII)

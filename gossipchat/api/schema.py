@@ -37,8 +37,8 @@ _MODULES = (
     "chat.model.do_not_disturb_info",
     "chat.model.file_status",
     "chat.model.notification_info",
-    "team.admission_mode",
-    "team.person",
+    "chat.team.admission_mode",
+    "chat.team.person",
 )
 """Where the names come from. Those that short commands need come first."""
 
@@ -79,9 +79,9 @@ if TYPE_CHECKING:
     from gossipchat.chat.model.notification_info import (
         NotificationInfo as NotificationInfo,
     )
-    from gossipchat.team.admission_mode import AdmissionMode as AdmissionMode
-    from gossipchat.team.person import PersonId as PersonId
-    from gossipchat.team.person import PersonKind as PersonKind
+    from gossipchat.chat.team.admission_mode import AdmissionMode as AdmissionMode
+    from gossipchat.chat.team.person import PersonId as PersonId
+    from gossipchat.chat.team.person import PersonKind as PersonKind
 else:
 
     def __getattr__(name: str) -> object:

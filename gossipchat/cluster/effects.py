@@ -6,9 +6,9 @@ an *event*, which describes something that happened, and returns *effects*, whic
 describe what the caller should do in response.
 
 This module defines the types that all three use, and the messages that they exchange.
-Such a message is an effect of one state machine, and ``gossipchat.member.peer`` passes
-it to another as an event. Types that belong to a single state machine are in its own
-``events`` module.
+Such a message is an effect of one state machine, and ``gossipchat.cluster.member.peer``
+passes it to another as an event. Types that belong to a single state machine are in its
+own ``events`` module.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from msgspec import Struct
 from gossipchat.base.errors import PermanentRefusalError, UsageError
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.base.warnings import WarningKind
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import ValidRanges
-from gossipchat.gossip.log.device_limits import DeviceLimits
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import ValidRanges
+from gossipchat.cluster.log.device_limits import DeviceLimits
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.wire.frames import (
     InviteFrame,
     KeyValueFrame,
     MembershipFrame,
@@ -351,7 +351,7 @@ class RegisterChanged(Struct, frozen=True):
     A register has a new value, or has been evicted.
 
     This is also sent when a neighbor returns an outdated value of one of our own
-    registers. See ``gossipchat.gossip.log.feed`` for what a register is.
+    registers. See ``gossipchat.cluster.log.feed`` for what a register is.
     """
 
     feed: FeedId

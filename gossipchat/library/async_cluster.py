@@ -11,29 +11,29 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.status import NodeStatus
-from gossipchat.gossip.membership.events import KeysResult, QueryReply, Reachability
-from gossipchat.gossip.requests.events import CallResult, CancelCall
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
+from gossipchat.cluster.member.changes import Change, UserEvent
+from gossipchat.cluster.member.kv_watch import KeyChange
+from gossipchat.cluster.membership.events import KeysResult, QueryReply, Reachability
+from gossipchat.cluster.requests.events import CallResult, CancelCall
 from gossipchat.library.argument_checks import checked_payloads, public_api
-from gossipchat.library.broadcast_call import BroadcastCall
-from gossipchat.library.broadcast_message import BroadcastMessage
-from gossipchat.library.followed_keys import Key
-from gossipchat.library.futures import (
-    LockFreeFuture,
-    LoopInbox,
-    running_loop,
-    to_asyncio,
-)
+from gossipchat.library.broadcasts.call import BroadcastCall
+from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.key_value_store import BaseStore
+from gossipchat.library.keys.followed_keys import Key
+from gossipchat.library.keys.ownership import OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
-from gossipchat.library.ownership import OwnershipChange
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, IncomingQuery, Response
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
 from gossipchat.library.runners import LoopRunner
 from gossipchat.library.subscriptions import AsyncSubscription, PagedSource
 from gossipchat.library.threaded_cluster import ThreadedCluster
-from gossipchat.member.async_utils import Unsubscribe, Watchers
-from gossipchat.member.changes import Change, UserEvent
-from gossipchat.member.kv_watch import KeyChange
+from gossipchat.library.threads.futures import (
+    LockFreeFuture,
+    LoopInbox,
+    running_loop,
+    to_asyncio,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -7,23 +7,23 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed
 
-from gossipchat.gossip.requests.events import Call, CancelCall
-from gossipchat.library.broadcast_call import BroadcastCall
-from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.cluster.member.async_utils import Watchers
+from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.requests.events import Call, CancelCall
+from gossipchat.library.broadcasts.call import BroadcastCall
+from gossipchat.library.broadcasts.message import BroadcastMessage
+from gossipchat.library.keys.member_view import FollowingView
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.local_tasks import LocalTasks
-from gossipchat.library.member_view import FollowingView
 from gossipchat.library.operations import Operations, require_log
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.requests import send_call
 from gossipchat.library.store_operations import LoadedStore, load_store
 from gossipchat.library.subscriptions import PagedSource
-from gossipchat.member.async_utils import Watchers
-from gossipchat.member.changes import UserEvent
-from gossipchat.member.running import RunningMember
 
 if TYPE_CHECKING:
-    from gossipchat.library.broadcast_log import BroadcastLog
+    from gossipchat.library.broadcasts.log import BroadcastLog
 
 
 class LocalMember:
@@ -43,9 +43,9 @@ class LocalMember:
         self.seeds = options.seeds
         self.log: BroadcastLog | None = None
         if options.broadcasts:
-            from gossipchat.library import broadcast_log
+            from gossipchat.library.broadcasts import log
 
-            self.log = broadcast_log.BroadcastLog(settings)
+            self.log = log.BroadcastLog(settings)
         self.lifecycle = Lifecycle(settings, keys, self.log)
         self.view = FollowingView(self.lifecycle)
         self.tasks = LocalTasks(self.lifecycle)

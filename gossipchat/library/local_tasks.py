@@ -5,13 +5,13 @@ from collections.abc import Callable
 from twisted.logger import Logger
 
 from gossipchat.base.errors import UsageError
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.gossip.requests.events import Task, TaskFinished
-from gossipchat.gossip.requests.messages import RequestOutcome
-from gossipchat.gossip.requests.serving import MAX_JOBS
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.requests.events import Task, TaskFinished
+from gossipchat.cluster.requests.messages import RequestOutcome
+from gossipchat.cluster.requests.serving import MAX_JOBS
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, log_failure
-from gossipchat.member.running import RunningMember
 
 log = Logger()
 

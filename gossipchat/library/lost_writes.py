@@ -5,10 +5,10 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, WriteLostError
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.events import Joined, Member, MemberForgotten, Status
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Joined, Member, MemberForgotten, Status
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
+from gossipchat.cluster.membership.member_list import MembersChanged
 
 log = Logger()
 

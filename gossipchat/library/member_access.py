@@ -10,17 +10,17 @@ from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.gossip.requests.events import Call, CancelCall
-from gossipchat.library.broadcast_call import BroadcastCall
-from gossipchat.library.broadcast_message import BroadcastMessage
-from gossipchat.library.member_view import ProgramView
+from gossipchat.cluster.member.async_utils import Watchers
+from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.requests.events import Call, CancelCall
+from gossipchat.library.broadcasts.call import BroadcastCall
+from gossipchat.library.broadcasts.message import BroadcastMessage
+from gossipchat.library.keys.member_view import ProgramView
 from gossipchat.library.operations import Operations
 from gossipchat.library.queries import TaskSource
 from gossipchat.library.stages import BaseLifecycle
 from gossipchat.library.store_operations import LoadedStore
 from gossipchat.library.subscriptions import PagedSource
-from gossipchat.member.async_utils import Watchers
-from gossipchat.member.changes import UserEvent
 
 
 class MemberAccess(Protocol):

@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IDelayedCall
 from zope.interface import implementer
 
 from gossipchat.base.system.platforms import suspend_aware_clock
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
 
 CHECK_INTERVAL = 0.1
 """Seconds between checks of the reactor's clock, and so the most that a step delays a

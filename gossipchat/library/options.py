@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import split_host_port
-from gossipchat.gossip.wire.keyring import MAX_KEYS, KeyRing, parse_key
-from gossipchat.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.wire.keyring import MAX_KEYS, KeyRing, parse_key
 
 
 class MemberOptions(Struct, frozen=True, kw_only=True):

@@ -1,7 +1,7 @@
 """
 Route incoming requests and Serf queries to the program's handlers.
 
-Both wait in the handler's queue in ``gossipchat.gossip.requests.serving``, which
+Both wait in the handler's queue in ``gossipchat.cluster.requests.serving``, which
 enforces its concurrency. A ``Runner`` then calls it where the kind of cluster says.
 """
 
@@ -21,11 +21,11 @@ from twisted.python.failure import Failure
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.core.serf_state import MAX_INCOMING_QUERIES
-from gossipchat.gossip.requests.events import Task
-from gossipchat.gossip.requests.messages import RequestOutcome, encode_reason
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.membership.core.serf_state import MAX_INCOMING_QUERIES
+from gossipchat.cluster.requests.events import Task
+from gossipchat.cluster.requests.messages import RequestOutcome, encode_reason
 from gossipchat.library.stages import BaseLifecycle
-from gossipchat.member.async_utils import Unsubscribe
 
 log = Logger()
 

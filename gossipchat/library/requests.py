@@ -7,14 +7,14 @@ from msgspec.structs import replace
 from twisted.internet import defer
 
 from gossipchat.base.errors import UsageError, WaitTimeoutError, short_repr
-from gossipchat.gossip.requests.events import Call, CallResult, selector
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.requests.events import Call, CallResult, selector
 from gossipchat.library.argument_checks import checked_tags
-from gossipchat.library.hashing import encode_key
+from gossipchat.library.keys.hashing import encode_key
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.public_errors import public_error
 from gossipchat.library.queries import current_job
 from gossipchat.library.stages import BaseLifecycle
-from gossipchat.member.async_utils import deferred
 
 REQUEST_TIMEOUT = 10.0
 """Default number of seconds for which a request waits for its reply."""

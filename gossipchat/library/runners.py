@@ -10,10 +10,10 @@ from queue import SimpleQueue
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import UsageError
-from gossipchat.library.futures import LoopInbox
-from gossipchat.library.member_thread import CallbackThread
 from gossipchat.library.queries import Job, Response, current_job
 from gossipchat.library.subscriptions import StopNotice
+from gossipchat.library.threads.futures import LoopInbox
+from gossipchat.library.threads.member_thread import CallbackThread
 
 _Worker = tuple[CallbackThread, "SimpleQueue[Job | None]"]
 

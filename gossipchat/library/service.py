@@ -8,9 +8,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.library.argument_checks import public_api
 from gossipchat.library.twisted_cluster import TwistedCluster
-from gossipchat.member.async_utils import Signal, deferred
 
 log = Logger()
 

@@ -11,11 +11,11 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, UsageError, WriteLostError
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.library import exit_status
+from gossipchat.cluster.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.library.public_errors import STOPPED
 from gossipchat.library.subscriptions import StopNotice
-from gossipchat.member.async_utils import Signal, deferred
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.library.threads import exit_status
 
 
 class LifeStage(Enum):

@@ -9,13 +9,13 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from gossipchat.base.errors import WaitTimeoutError
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.key_value import KeyValueService
+from gossipchat.cluster.member.kv_watch import StoreReader
 from gossipchat.library.argument_checks import checked_timeout
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.operations import WAIT_TIMEOUT, begin_wait
 from gossipchat.library.public_errors import deferred_api
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.key_value import KeyValueService
-from gossipchat.member.kv_watch import StoreReader
 
 log = Logger()
 

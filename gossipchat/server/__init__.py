@@ -1,6 +1,7 @@
 """
-Ways into the cluster and the chat: the servers through which clients reach a node.
+The node as a process of its own, and the servers through which clients reach it.
 
-``socket``, ``web`` and ``irc`` offer the same API (``gossipchat.api``). ``serf_rpc``
-and ``metrics`` serve Serf's CLI and Prometheus. Start reading at ``socket``.
+``daemon`` is the process. ``api`` carries out the clients' requests, which arrive
+through one of the *frontends*: ``socket``, ``web`` or ``irc``. ``serf_rpc`` and
+``metrics`` serve Serf's CLI and Prometheus. Start reading at ``daemon.service``.
 """

@@ -44,7 +44,7 @@ INHERITED_VARIABLES = (
 )
 """Variables that a shell's profile may set, which a service manager does not read."""
 
-ICON = Path(__file__).parents[2] / "frontends/web/static/icon.svg"
+ICON = Path(__file__).parent / "web/static/icon.svg"
 
 SYSTEMD_UNIT = """\
 # Written by `gossipchat autostart on`.

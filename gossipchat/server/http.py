@@ -22,7 +22,7 @@ from twisted.web.http import HTTPChannel, Request
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection
 
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.server.preauth_limits import (
     MAX_ANONYMOUS_BYTES,
     ConnectionSlots,
     FrontendFactory,

@@ -10,11 +10,11 @@ from twisted.internet.interfaces import IReactorTCP
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.preauth_limits import FrontendTLSFactory, TlsRefusals
-from gossipchat.member.frontend_addresses import FrontendAddresses
-from gossipchat.member.net.listening import listening_reactor
+from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
+from gossipchat.cluster.member.net.listening import listening_reactor
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.preauth_limits import FrontendTLSFactory, TlsRefusals
 
 log = Logger()
 

@@ -19,7 +19,10 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredLock, maybe
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.frontends.http import (
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.http import (
     INVALID_HOST,
     AnonymousHttpFactory,
     host_headers,
@@ -27,11 +30,8 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
-from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.frontends.preauth_limits import SlotLimits, TlsRefusals
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
+from gossipchat.server.listening import listen_for_frontend
+from gossipchat.server.preauth_limits import SlotLimits, TlsRefusals
 
 log = Logger()
 

@@ -32,21 +32,21 @@ from twisted.logger import Logger
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
 from zope.interface import implementer
 
-from gossipchat.api.turns import Pacer
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.sockets import MAX_WATCHED_SOCKETS
-from gossipchat.member.async_utils import CoalescedCall
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.addresses import canonical_address
-from gossipchat.member.net.connections import (
+from gossipchat.cluster.member.async_utils import CoalescedCall
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.addresses import canonical_address
+from gossipchat.cluster.member.net.connections import (
     has_limited_reads,
     limit_read_size,
     site_of,
 )
-from gossipchat.member.net.tls import LimitedTLSProtocol
-from gossipchat.member.net.tls_screen import MAX_HANDSHAKE_BYTES, FrontendScreen
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.net.tls import LimitedTLSProtocol
+from gossipchat.cluster.member.net.tls_screen import MAX_HANDSHAKE_BYTES, FrontendScreen
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.api.turns import Pacer
 from twisted import __version__ as twisted_version
 
 log = Logger()

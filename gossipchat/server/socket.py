@@ -29,7 +29,6 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
-from gossipchat.api.connection import ApiConnection
 from gossipchat.api.handshake import (
     LOOPBACK_HOST,
     NONCE_BYTES,
@@ -37,20 +36,21 @@ from gossipchat.api.handshake import (
     SECRET_BYTES,
     ApiEndpoint,
 )
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.files import open_private
 from gossipchat.base.system.sockets import MAX_WATCHED_SOCKETS
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.cluster.member.async_utils import call_if_overdue
+from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.api.connection import ApiConnection
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.preauth_limits import (
     ConnectionSlots,
     FrontendFactory,
     SlotLimits,
     exceeds_socket_share,
 )
-from gossipchat.member.async_utils import call_if_overdue
-from gossipchat.member.net.listening import bound_address, listening_reactor
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available

@@ -16,10 +16,10 @@ from twisted.internet.ssl import CertificateOptions
 from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.system.text_input import decode_leniently
 from gossipchat.base.warnings import CERTIFICATE, Problem
-from gossipchat.frontends.preauth_limits import APPLICATION_PROTOCOLS
-from gossipchat.member.monitoring.warning_list import WarningList
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.state_files import StateFiles
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.server.preauth_limits import APPLICATION_PROTOCOLS
 
 EXPIRY_NOTICE = timedelta(days=14)
 """How long before a certificate expires its node's owner is warned."""

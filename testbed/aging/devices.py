@@ -26,20 +26,26 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files import events as files
-from gossipchat.gossip.effects import Moment
-from gossipchat.gossip.log.batch import claimed_author
-from gossipchat.gossip.membership.events import Member
-from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.datagrams import SendDatagram
-from gossipchat.gossip.wire.frames import Batches, Frame, Have, encode_frame, take_frame
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.storage.engine.database import connect
-from gossipchat.storage.log.local_feed import renew_marker
-from gossipchat.storage.startup import StoredState
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.log.local_feed import renew_marker
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import public_key_of
+from gossipchat.cluster.effects import Moment
+from gossipchat.cluster.log.batch import claimed_author
+from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.datagrams import SendDatagram
+from gossipchat.cluster.wire.frames import (
+    Batches,
+    Frame,
+    Have,
+    encode_frame,
+    take_frame,
+)
 from testbed.inline import InlineMember, InlineNode, InlineReactor, LogPeer
 from testbed.member_list import ManualMemberList, listed
 

@@ -22,25 +22,25 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.node.datadir.hosted_keys import read_hosted_keys
-from gossipchat.node.services.alerts.push import PushSubscription
-from gossipchat.node.services.alerts.web_push import Target
-from gossipchat.node.services.alerts.webhooks import (
+from gossipchat.chat.node.datadir.hosted_keys import read_hosted_keys
+from gossipchat.chat.node.services.alerts.push import PushSubscription
+from gossipchat.chat.node.services.alerts.web_push import Target
+from gossipchat.chat.node.services.alerts.webhooks import (
     AddWebhook,
     Destination,
     RemoveWebhook,
     WebhookAdded,
 )
-from gossipchat.node.services.people.accounts import Login, SessionKind
-from gossipchat.node.services.team.host import CreateLink, OfferDevice
-from gossipchat.node.services.team.host_requests import Asker, HostRequest
-from gossipchat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.node.services.people.accounts import Login, SessionKind
+from gossipchat.chat.node.services.team.host import CreateLink, OfferDevice
+from gossipchat.chat.node.services.team.host_requests import Asker, HostRequest
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.cluster.log.chains import TipsByDevice
+from gossipchat.server.web.slack_payloads import parse_request
 from testbed.aging.devices import (
     LINGER_SECONDS,
     REQUEST_TIMEOUT,

@@ -27,21 +27,21 @@ from pathlib import Path
 from random import Random
 
 from gossipchat.base.containers import batched
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.base.warnings import Audience
 from gossipchat.chat.model.bodies import Invitation, Kick, MessageKind, Say
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.gossip.effects import RequestRejected
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.gossip.log.clock import MIN_PLAUSIBLE_WALL_MS
-from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import RosterStatement
-from gossipchat.team.sync import events as team_events
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import RosterStatement
+from gossipchat.chat.team.sync import events as team_events
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.effects import RequestRejected
+from gossipchat.cluster.log.chains import TipsByDevice
+from gossipchat.cluster.log.clock import MIN_PLAUSIBLE_WALL_MS
+from gossipchat.cluster.log.feed import PERMANENT_EPOCHS
 from testbed.aging.devices import (
     LINGER_SECONDS,
     Client,

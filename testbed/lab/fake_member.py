@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Self
 
 from gossipchat.base.types import Address, NodeName, split_host_port
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import (
     Ack,
     Message,
     NodeState,
@@ -22,8 +22,8 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     Vsn,
 )
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
 from testbed.lab import DEFAULT_TIMEOUT, loopback_host
 
 RECEIVE_BUFFER_BYTES = 1 << 20

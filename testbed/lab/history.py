@@ -14,16 +14,16 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.room_names import RoomName
-from gossipchat.chat.core.decoding import build_message
-from gossipchat.chat.core.events import Persist, Persisted, StoredBatch
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.storage import Storage
-from gossipchat.team.person import OWNER, person_id
+from gossipchat.chat.protocol.core.decoding import build_message
+from gossipchat.chat.protocol.core.events import Persist, Persisted, StoredBatch
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.chat.team.person import OWNER, person_id
+from gossipchat.cluster.log.entry import SALT_BYTES, Entry, lock_of
+from gossipchat.cluster.log.feed import Author
 
 AUTHORS = 20
 ROOMS = ("#lobby", "#ops", "#garden", "#music", "#kitchen")

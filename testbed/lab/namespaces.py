@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
-from gossipchat.gossip.wire.keyring import format_keyring_file
+from gossipchat.cluster.wire.keyring import format_keyring_file
 from testbed.lab import NO_FRONTENDS, Lab, NodeProcess
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
 from testbed.network.interfaces import HOST_INTERFACE, ip

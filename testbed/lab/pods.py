@@ -18,7 +18,7 @@ from pathlib import Path
 
 import yaml
 
-from gossipchat.gossip.wire.keyring import format_key
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab.api import JsonClient
 from testbed.lab.lab_process import LabProcess
 from testbed.lab.namespaces import NamespaceLab

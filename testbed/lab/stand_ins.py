@@ -28,11 +28,11 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership import identity
-from gossipchat.gossip.wire import lzw, memberlist, packets, streams
-from gossipchat.gossip.wire.go_codec import pack_value
-from gossipchat.gossip.wire.memberlist import Ack, Message, NodeState, Ping, State
-from gossipchat.gossip.wire.serf import SerfState, encode_serf, encode_tags
+from gossipchat.cluster.membership import identity
+from gossipchat.cluster.wire import lzw, memberlist, packets, streams
+from gossipchat.cluster.wire.go_codec import pack_value
+from gossipchat.cluster.wire.memberlist import Ack, Message, NodeState, Ping, State
+from gossipchat.cluster.wire.serf import SerfState, encode_serf, encode_tags
 
 GOSSIP_INTERVAL = 0.2 / 3
 """Every member gossips to three others five times a second, and receives as much."""

@@ -14,34 +14,34 @@ LATER_VERSION = "99.0.0"
 _WITH_NEW_KEYS = "msgpack = later.msgpack_with(later.extend_maps)"
 
 _ADDITIONS = {
-    "member/net/links/handshake.py": "LINK_VERSION += 1",
-    "gossip/wire/frames.py": "encode_frame = later.extend_frames(encode_frame)",
-    "gossip/wire/datagrams.py": (
+    "cluster/member/net/links/handshake.py": "LINK_VERSION += 1",
+    "cluster/wire/frames.py": "encode_frame = later.extend_frames(encode_frame)",
+    "cluster/wire/datagrams.py": (
         "encode_datagram = later.extend_datagrams(encode_datagram)"
     ),
-    "gossip/kv/rows.py": "new_row = later.extend_rows(new_row)",
-    "member/kv_watch.py": "describe_key = later.show_row_fields(describe_key)",
-    "gossip/transfers/messages.py": (
+    "cluster/kv/rows.py": "new_row = later.extend_rows(new_row)",
+    "cluster/member/kv_watch.py": "describe_key = later.show_row_fields(describe_key)",
+    "cluster/transfers/messages.py": (
         "encode_message = later.extend_arrays(encode_message)"
     ),
-    "chat/core/encryption.py": "_padded = later.extend_plaintexts(_padded)",
-    "gossip/log/feed.py": "Author.compose = later.extend_entries(Author.compose)",
-    "team/joining/join_messages.py": (
+    "chat/protocol/core/encryption.py": "_padded = later.extend_plaintexts(_padded)",
+    "cluster/log/feed.py": "Author.compose = later.extend_entries(Author.compose)",
+    "chat/team/joining/join_messages.py": (
         "msgpack = later.msgpack_with(later.extend_arrays)"
     ),
-    "node/services/team/host_requests.py": _WITH_NEW_KEYS,
-    "chat/private_rooms/room_actions.py": _WITH_NEW_KEYS,
-    "chat/private_rooms/room_signer.py": _WITH_NEW_KEYS,
-    "storage/people.py": _WITH_NEW_KEYS,
-    "storage/messages/actions.py": _WITH_NEW_KEYS,
-    "storage/private_rooms/room_keys.py": _WITH_NEW_KEYS,
-    "node/datadir/team_files.py": _WITH_NEW_KEYS,
-    "member/state_files.py": "write_file = later.extend_files(write_file)",
-    "api/handlers/messages.py": "from gossipchat.chat.model.bodies import Poll",
-    "node/services/messaging/sending.py": (
+    "chat/node/services/team/host_requests.py": _WITH_NEW_KEYS,
+    "chat/protocol/private_rooms/room_actions.py": _WITH_NEW_KEYS,
+    "chat/protocol/private_rooms/room_signer.py": _WITH_NEW_KEYS,
+    "chat/storage/people.py": _WITH_NEW_KEYS,
+    "chat/storage/messages/actions.py": _WITH_NEW_KEYS,
+    "chat/storage/private_rooms/room_keys.py": _WITH_NEW_KEYS,
+    "chat/node/datadir/team_files.py": _WITH_NEW_KEYS,
+    "cluster/member/state_files.py": "write_file = later.extend_files(write_file)",
+    "server/api/handlers/messages.py": "from gossipchat.chat.model.bodies import Poll",
+    "chat/node/services/messaging/sending.py": (
         "from gossipchat.chat.model.bodies import Vote"
     ),
-    "api/connection.py": (
+    "server/api/connection.py": (
         "from gossipchat.base.status import StatusWarning\n"
         "_send = later.extend_responses(ApiConnection._send, StatusWarning)\n"
         "ApiConnection._send = _send"
@@ -67,24 +67,28 @@ _EDITS = (
     ("chat/model/bodies.py", "\n    VOID = ", _NEW_KINDS),
     ("chat/model/bodies.py", "\nWritten = ", _NEW_BODIES),
     ("chat/model/bodies.py", "\nAmendment = ", "\nAmendment = Vote | "),
-    ("api/handlers/messages.py", "Emote(", "Poll("),
+    ("server/api/handlers/messages.py", "Emote(", "Poll("),
     (
-        "node/services/messaging/sending.py",
+        "chat/node/services/messaging/sending.py",
         "return Reaction(",
         "return (Vote if emoji == later.VOTE else Reaction)(",
     ),
     ("api/requests/commands.py", 'PINS = "pins"', 'PINS = "gallery"'),
     (
-        "storage/engine/database.py",
+        "chat/storage/engine/database.py",
         "CREATE TABLE marks ",
         "CREATE TABLE later (n); CREATE TABLE marks ",
     ),
     ("chat/model/spans.py", 'tag="strikethrough"', 'tag="spoiler"'),
     ("chat/model/alerts.py", 'BOLD = "bold"', 'BOLD = "loud"'),
-    ("gossip/routing/directory.py", '{self.site:x}"', '{self.site:x} later"'),
-    ("member/net/discovery.py", "encrypt(plaintext,", 'encrypt(plaintext + b"later",'),
+    ("cluster/routing/directory.py", '{self.site:x}"', '{self.site:x} later"'),
     (
-        "team/roster/statements.py",
+        "cluster/member/net/discovery.py",
+        "encrypt(plaintext,",
+        'encrypt(plaintext + b"later",',
+    ),
+    (
+        "chat/team/roster/statements.py",
         'MAX_EXTENSION_BYTES)] = b""',
         'MAX_EXTENSION_BYTES)] = b"later"',
     ),

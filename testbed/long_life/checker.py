@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from gossipchat.gossip.log.ranges import NO_RANGES, span
+from gossipchat.cluster.log.ranges import NO_RANGES, span
 from testbed.long_life.journal import Record, Span, Told
 
 Journals = Mapping[str, Sequence[Record]]

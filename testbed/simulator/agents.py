@@ -2,11 +2,11 @@
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.wire import serf
-from gossipchat.gossip.wire.memberlist import NO_NAME, Message, PushPull
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.wire import serf
+from gossipchat.cluster.wire.memberlist import NO_NAME, Message, PushPull
 
 
 class SerfAgent(Membership):

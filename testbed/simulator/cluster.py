@@ -21,18 +21,27 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events as chat
 from gossipchat.chat.files.events import ReplicasChanged
 from gossipchat.chat.files.machine import FileTransfers
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import (
+from gossipchat.chat.node.machines import chat_part, files_part, find_team
+from gossipchat.chat.node.team_peer import TeamPeer
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.admission.events import DialSeed
+from gossipchat.chat.team.identity.statements import PersistPeople
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.stored import StoredTeam, TeamRevision
+from gossipchat.chat.team.sync import events as team_events
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.effects import (
     Count,
     HandlingFailed,
     LeaveRequest,
@@ -46,15 +55,16 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.log.entry import clamp_wall_ms
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.push_pull import current_digest
-from gossipchat.gossip.membership.identity import (
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.log.entry import clamp_wall_ms
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.member.peer import Effect, Event, Peer, transfers_part
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.push_pull import current_digest
+from gossipchat.cluster.membership.identity import (
     IDENTITY_TAG,
     KIND_TAG,
     MEMBER_KIND,
@@ -65,31 +75,21 @@ from gossipchat.gossip.membership.identity import (
     run_tag,
     with_route,
 )
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import SeedNotReached
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing.events import Reachable, SendIfRoom
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.gossip.transfers.events import DialTransfer, TransferDialFailed
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.gossip.wire.memberlist import BUSY, Err, Message, PushPull
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.member.peer import Effect, Event, Peer, transfers_part
-from gossipchat.node.machines import chat_part, files_part, find_team
-from gossipchat.node.team_peer import TeamPeer
-from gossipchat.team.admission.events import DialSeed
-from gossipchat.team.identity.statements import PersistPeople
-from gossipchat.team.person import OWNER, PersonId, person_id
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.stored import StoredTeam, TeamRevision
-from gossipchat.team.sync import events as team_events
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import SeedNotReached
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing.events import Reachable, SendIfRoom
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.transfers import TransferRoutes
+from gossipchat.cluster.transfers.events import DialTransfer, TransferDialFailed
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.wire.keyring import KeyRing, format_key
+from gossipchat.cluster.wire.memberlist import BUSY, Err, Message, PushPull
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
 from testbed.simulator.agents import SerfAgent
 from testbed.simulator.cpu import Cpu
 from testbed.simulator.disk import SimulatedDisk, StoredRules
@@ -121,7 +121,7 @@ HANDSHAKE_DELAYS = 3
 
 ADDRESS_CHECK_DELAY = 2.0
 """Seconds until a node notices that its host has a new address. This is the worst case
-of the periodic check in ``gossipchat.member.seeds``."""
+of the periodic check in ``gossipchat.cluster.member.seeds``."""
 
 KEY_FILE_LATENCY = 0.02
 """Seconds that an operation on the keyring file takes."""
@@ -628,9 +628,10 @@ class SimulatedNode(Process):
     """
     A gossipchat node together with its host and disk.
 
-    This is the simulator's counterpart to ``gossipchat.member.driver``: it passes
-    events to a ``Peer`` and performs the effects that come back. Each restart creates a
-    new ``Peer`` from the contents of the disk. All other attributes survive restarts.
+    This is the simulator's counterpart to ``gossipchat.cluster.member.driver``: it
+    passes events to a ``Peer`` and performs the effects that come back. Each restart
+    creates a new ``Peer`` from the contents of the disk. All other attributes survive
+    restarts.
 
     Attributes:
         name: The member name, which other nodes may share.

@@ -11,13 +11,13 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from gossipchat.gossip.membership.events import FellBehind
-from gossipchat.member.driver import STALL_THRESHOLD
-from gossipchat.member.net.backlog import BacklogMonitor
-from gossipchat.member.net.transport import (
+from gossipchat.cluster.member.driver import STALL_THRESHOLD
+from gossipchat.cluster.member.net.backlog import BacklogMonitor
+from gossipchat.cluster.member.net.transport import (
     MAX_DATAGRAMS_PER_TURN,
     MAX_UNINTERRUPTED_SECONDS,
 )
+from gossipchat.cluster.membership.events import FellBehind
 from testbed.simulator.host import UDP_BUFFER_BYTES, Callback, Host, buffer_space
 from testbed.simulator.work import CPU_SECONDS, Work
 

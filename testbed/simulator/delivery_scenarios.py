@@ -15,7 +15,7 @@ from math import inf
 from typing import Any
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator import nat_scenarios, scenarios, team_scenarios
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.delivery_rule import INDIRECT_WARNING_DEADLINE, WARNING_DEADLINE

@@ -1,5 +1,5 @@
 """
-In-memory stand-ins for the SQLite storage in ``gossipchat.storage``.
+In-memory stand-ins for the SQLite storage in ``gossipchat.chat.storage``.
 
 A simulated disk belongs to a host, so its contents survive when the node's process
 crashes and power failures, because the real storage syncs every commit.
@@ -14,17 +14,21 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName, SortPosition
-from gossipchat.chat.core.deletions import (
+from gossipchat.chat.model.authority import Judge, is_action, is_shown_on_arrival
+from gossipchat.chat.model.bodies import Join, Replacing
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.rules import RuleKey, RuleValue, sets_rule, winning_change
+from gossipchat.chat.protocol.core.deletions import (
     deletions_in,
     erase_batch,
     erased_arrivals,
     lock_owner,
     without_content,
 )
-from gossipchat.chat.core.discarded import valid_names
-from gossipchat.chat.core.events import (
+from gossipchat.chat.protocol.core.discarded import valid_names
+from gossipchat.chat.protocol.core.events import (
     ActionsJudged,
     ApplyRemoval,
     JudgeActions,
@@ -38,26 +42,22 @@ from gossipchat.chat.core.events import (
     RoomSource,
     StoredBatch,
 )
-from gossipchat.chat.delivery.incoming import messages_of
-from gossipchat.chat.model.authority import Judge, is_action, is_shown_on_arrival
-from gossipchat.chat.model.bodies import Join, Replacing
-from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.rules import RuleKey, RuleValue, sets_rule, winning_change
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import is_still_valid
-from gossipchat.gossip.log.entry import content_hash, lock_of
-from gossipchat.gossip.log.feed import Feed, FeedEnd, Segment, is_permanent
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.protocol.delivery.incoming import messages_of
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.news_queue import Item
+from gossipchat.chat.team.identity.statements import PersistPeople, PersonRecord
+from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import is_still_valid
+from gossipchat.cluster.log.entry import content_hash, lock_of
+from gossipchat.cluster.log.feed import Feed, FeedEnd, Segment, is_permanent
+from gossipchat.cluster.membership.events import (
     ForgetMember,
     PersistCounter,
     PersistMember,
 )
-from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
-from gossipchat.storage.messages.news_queue import Item
-from gossipchat.team.identity.statements import PersistPeople, PersonRecord
-from gossipchat.team.person import OWNER, PersonId
+from gossipchat.cluster.replication.events import CorruptionFound, FloorRaised
 from testbed.simulator.news import SimulatedNews
 
 Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople

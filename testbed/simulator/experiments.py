@@ -19,10 +19,10 @@ from math import inf
 from random import Random
 from typing import NamedTuple, TypeVar
 
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.member_list import MembersChanged
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.host import Host, Traffic
 from testbed.simulator.network import Network, NetworkConditions

@@ -21,9 +21,9 @@ from gossipchat.chat.files.format import (
     read_block,
 )
 from gossipchat.chat.files.reference import FileRef
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.transfers import events as transfers
-from gossipchat.member.peer import Event
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.transfers import events as transfers
 from testbed.simulator.links import LinkOwner, SimulatedLinks
 
 

@@ -25,7 +25,7 @@ DATAGRAM_OVERHEAD = 640
 """Bytes of buffer space that a larger datagram uses in addition to its payload."""
 
 ACCEPT_BACKLOG = 1024
-"""Length of the accept queue, as in ``gossipchat.member.net.transport``."""
+"""Length of the accept queue, as in ``gossipchat.cluster.member.net.transport``."""
 
 Reply = Callable[[object, int], None]
 """A callback that takes the response to a stream request and its size in bytes."""

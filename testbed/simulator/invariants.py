@@ -14,12 +14,12 @@ from math import inf
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
-from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import Redaction
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import LinkLost
-from gossipchat.gossip.membership.events import MemberChanged, Status
-from gossipchat.gossip.replication.events import ForkSeen
+from gossipchat.chat.protocol.core.events import Receipt, ReceiptChanged
+from gossipchat.cluster.effects import LinkLost
+from gossipchat.cluster.membership.events import MemberChanged, Status
+from gossipchat.cluster.replication.events import ForkSeen
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.disk import Fingerprint, SimulatedDisk
 

@@ -1,4 +1,6 @@
-"""The joins of a simulated node, which follow ``gossipchat.member.join_schedule``."""
+"""
+The joins of a simulated node, which follow ``gossipchat.cluster.member.join_schedule``.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +11,17 @@ from random import Random
 from typing import Protocol
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership.events import JoinClusterRequest, Joined, JoinFailed
-from gossipchat.gossip.wire.memberlist import BUSY, NO_NAME
-from gossipchat.member.join_schedule import (
+from gossipchat.cluster.member.join_schedule import (
     MAX_RETRY_DELAY,
     JoinAttempt,
     remembered_rounds,
     retry_delays,
 )
-from gossipchat.member.net.config import NetConfig
-from gossipchat.member.net.newcomers import CONNECTION_SHARE
-from gossipchat.member.peer import Event, Peer
+from gossipchat.cluster.member.net.config import NetConfig
+from gossipchat.cluster.member.net.newcomers import CONNECTION_SHARE
+from gossipchat.cluster.member.peer import Event, Peer
+from gossipchat.cluster.membership.events import JoinClusterRequest, Joined, JoinFailed
+from gossipchat.cluster.wire.memberlist import BUSY, NO_NAME
 from testbed.simulator.disk import SimulatedDisk
 from testbed.simulator.host import Host
 

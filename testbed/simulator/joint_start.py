@@ -8,10 +8,10 @@ the seeds had before the start.
 from enum import Enum
 from random import Random
 
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.events import ProgressMade
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.events import ProgressMade
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.key_value import StoreDisk
 from testbed.simulator.network import Bottleneck, NetworkConditions

@@ -8,14 +8,14 @@ from itertools import count
 from typing import Any, Protocol
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.kv import events
-from gossipchat.gossip.kv.cluster_view import MemberListView
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.loading import LoadState
-from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.membership.identity import run_of
-from gossipchat.gossip.wire.frames import Row
-from gossipchat.member.peer import Event, Peer, key_value_part
+from gossipchat.cluster.kv import events
+from gossipchat.cluster.kv.cluster_view import MemberListView
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.loading import LoadState
+from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.member.peer import Event, Peer, key_value_part
+from gossipchat.cluster.membership.identity import run_of
+from gossipchat.cluster.wire.frames import Row
 
 SAVE_LATENCY = 0.005
 """Seconds that a transaction takes. It is lost if the process ends before that."""
@@ -63,7 +63,7 @@ class StoreDisk:
 
 class SimulatedStore:
     """
-    The counterpart of ``gossipchat.member.key_value`` in the simulator.
+    The counterpart of ``gossipchat.cluster.member.key_value`` in the simulator.
 
     Attributes:
         machine: The state machine of the latest process.

@@ -13,12 +13,12 @@ from random import Random
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND, RUN_TAG
-from gossipchat.gossip.wire.frames import FOREVER, Row
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.effects import RequestCompleted
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND, RUN_TAG
+from gossipchat.cluster.wire.frames import FOREVER, Row
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.key_value import StoreDisk
 

@@ -15,7 +15,8 @@ from math import inf
 from typing import Protocol
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.replication.events import (
     Drained,
     FrameReceived,
     FramesReceived,
@@ -24,12 +25,12 @@ from gossipchat.gossip.replication.events import (
     LinkSilent,
     SeedReached,
 )
-from gossipchat.gossip.wire.frames import Close, Frame, encode_frame, take_frame
-from gossipchat.member.peer import Event
+from gossipchat.cluster.wire.frames import Close, Frame, encode_frame, take_frame
 from testbed.simulator.network import Connection, Network
 
 LINK_TIMEOUT = 10.0
-"""Seconds after which a stalled link breaks, as in ``gossipchat.member.net.config``."""
+"""Seconds after which a stalled link breaks, as in
+``gossipchat.cluster.member.net.config``."""
 
 INITIAL_RETRANSMIT_DELAY = 0.2
 """Seconds, in addition to a round trip, until the first retransmission. The delay
@@ -41,7 +42,9 @@ RETRANSMITS_UNTIL_SILENT = 2
 """Number of failed retransmissions after which a link is reported as silent."""
 
 SILENCE_REPORT_INTERVAL = 0.5
-"""Seconds between ``LinkSilent`` events, as in ``gossipchat.member.net.links``."""
+"""
+Seconds between ``LinkSilent`` events, as in ``gossipchat.cluster.member.net.links``.
+"""
 
 BANDWIDTH = 12_500_000.0
 """Default bandwidth of a link in bytes per second (100 Mbit/s)."""
@@ -51,11 +54,11 @@ SEND_BUFFER_BYTES = 128 * 1024
 
 MAX_ROUTED_BACKLOG = 65_536
 """Bytes of routing frames that a full link accepts, as in
-``gossipchat.member.net.links``."""
+``gossipchat.cluster.member.net.links``."""
 
 ABORT_REASONS = ("replaced", "silent")
 """Close reasons for which a stalled link is aborted, as in
-``gossipchat.member.net.links``."""
+``gossipchat.cluster.member.net.links``."""
 
 _TIME_TOLERANCE = 1e-9
 """Allowance for floating-point error when two times are compared."""
@@ -314,8 +317,8 @@ class SimulatedLinks:
         report_at = inf
         while waited < LINK_TIMEOUT and self._network.loses(*route):
             if retransmits == RETRANSMITS_UNTIL_SILENT:
-                # As in ``gossipchat.member.net.delivery``, only failed retransmissions
-                # count.
+                # As in ``gossipchat.cluster.member.net.delivery``, only failed
+                # retransmissions count.
                 report_at = waited + SILENCE_REPORT_INTERVAL / 2
             waited += _retransmit_delay(round_trip, retransmits)
             retransmits += 1

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from gossipchat.chat.core.events import ReceiptChanged
+from gossipchat.chat.protocol.core.events import ReceiptChanged
 from testbed.simulator import scenarios
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.invariants import Guarantee, Violation

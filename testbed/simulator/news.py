@@ -3,10 +3,9 @@
 from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core import events
-from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.storage.engine.database import NEWS_SCHEMA
-from gossipchat.storage.messages.news_queue import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.storage.engine.database import NEWS_SCHEMA
+from gossipchat.chat.storage.messages.news_queue import (
     Item,
     NewsKind,
     NewsQueue,
@@ -16,12 +15,13 @@ from gossipchat.storage.messages.news_queue import (
     read_history_ends,
     read_learned_floors,
 )
+from gossipchat.cluster.effects import ExpiredEntries
 from testbed.databases import CopyableDatabase
 
 
 class SimulatedNews:
     """
-    A stand-in for ``gossipchat.storage.messages.news.NewsTables``.
+    A stand-in for ``gossipchat.chat.storage.messages.news.NewsTables``.
 
     Attributes:
         stream: The released messages. The first has news number 1.

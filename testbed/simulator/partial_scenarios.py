@@ -14,7 +14,7 @@ from itertools import permutations
 from typing import Any
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     MemberChanged,
     QueryReplyReceived,
     QueryRequest,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.simulator import nat_scenarios
 from testbed.simulator.file_scenarios import (
     FileScenario,

@@ -15,8 +15,8 @@ from random import Random
 from typing import Any, NamedTuple
 
 from gossipchat.base.errors import RefusedError, RemoteError
-from gossipchat.gossip.requests.events import CallResult, Task
-from gossipchat.gossip.requests.messages import RequestOutcome
+from gossipchat.cluster.requests.events import CallResult, Task
+from gossipchat.cluster.requests.messages import RequestOutcome
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.invariants import Guarantee, Violation
 from testbed.simulator.nat_scenarios import NAT_SCRIPT, NatScenario

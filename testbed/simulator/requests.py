@@ -7,14 +7,14 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from gossipchat.gossip.membership.events import AnnounceLeaveRequest
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.requests import events
-from gossipchat.gossip.requests.events import Call, CallResult, Task
-from gossipchat.gossip.requests.machine import Requests
-from gossipchat.gossip.requests.messages import RequestOutcome
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.member.peer import Event, Part, requests_part
+from gossipchat.cluster.member.peer import Event, Part, requests_part
+from gossipchat.cluster.membership.events import AnnounceLeaveRequest
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.requests import events
+from gossipchat.cluster.requests.events import Call, CallResult, Task
+from gossipchat.cluster.requests.machine import Requests
+from gossipchat.cluster.requests.messages import RequestOutcome
+from gossipchat.cluster.transfers.machine import Transfers
 
 
 class RequestOwner(Protocol):

@@ -8,16 +8,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.changes import (
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.changes import (
     sign_device_list,
     sign_grant,
     statements_to_review,
 )
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import (
     DeviceProof,
     RosterStatement,
     Team,
@@ -27,8 +26,9 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
-from gossipchat.team.stored import StoredTeam
-from gossipchat.team.sync.keys import SECRET_BYTES, ClusterKey
+from gossipchat.chat.team.stored import StoredTeam
+from gossipchat.chat.team.sync.keys import SECRET_BYTES, ClusterKey
+from gossipchat.cluster.log.chains import TipsByDevice
 from testbed.simulator.encryption import encryption_key_for
 
 

@@ -28,10 +28,10 @@ from gossipchat.base.types import AuthorKey, FeedId, Reference
 from gossipchat.chat.model.bodies import Edit, Redaction, Say
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import sign_batch
-from gossipchat.gossip.log.entry import GENESIS, Entry
-from gossipchat.gossip.replication.events import LinkOpened
-from gossipchat.gossip.wire.frames import Batches
+from gossipchat.cluster.log.batch import sign_batch
+from gossipchat.cluster.log.entry import GENESIS, Entry
+from gossipchat.cluster.replication.events import LinkOpened
+from gossipchat.cluster.wire.frames import Batches
 from testbed.simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery import DeliveryChecker
 from testbed.simulator.disk import (

@@ -8,10 +8,10 @@ large clusters that study only membership.
 
 from typing import Any
 
-from gossipchat.chat.core.events import Effect, Event, WriteRequest
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
-from gossipchat.gossip.effects import Moment, Started
+from gossipchat.chat.protocol.core.events import Effect, Event, WriteRequest
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.cluster.effects import Moment, Started
 
 LocalActivity = WriteRequest | SessionsChanged | PeopleEdited
 

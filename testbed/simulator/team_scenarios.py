@@ -16,11 +16,11 @@ from typing import Any
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core.events import MessagesDiscarded
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.membership.events import MemberChanged
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.core.events import MessagesDiscarded
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.membership.events import MemberChanged
 from testbed.simulator import scenarios
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.disk import Fingerprint

@@ -18,13 +18,13 @@ from functools import cache, partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.gossip.wire.frames import Frame, SignedKey
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import RosterStatement, TeamRank
-from gossipchat.team.stored import StoredTeam
-from gossipchat.team.sync.events import AddStatementsRequest
-from gossipchat.team.sync.keys import ClusterKey
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.chat.team.stored import StoredTeam
+from gossipchat.chat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.team.sync.keys import ClusterKey
+from gossipchat.cluster.log.chains import TipsByDevice
+from gossipchat.cluster.wire.frames import Frame, SignedKey
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.roster_builder import RosterBuilder
 from testbed.simulator.sites import Site

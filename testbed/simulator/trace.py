@@ -15,20 +15,20 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from gossipchat.base.types import Address
-from gossipchat.chat.core.events import Deliver
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.core.events import Deliver
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import (
     MemberChanged,
     OpenStream,
     SendPacket,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.routing.events import SendIfRoom
-from gossipchat.gossip.wire.memberlist import decode
-from gossipchat.member.peer import Effect
-from gossipchat.node.machines import chat_of
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.routing.events import SendIfRoom
+from gossipchat.cluster.wire.memberlist import decode
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 PACKET = "packet"

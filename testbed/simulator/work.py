@@ -14,14 +14,14 @@ from enum import Enum, auto
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from gossipchat.chat.core import events as chat
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.routing.events import SendIfRoom
-from gossipchat.member.peer import Effect, Event
-from gossipchat.team.identity.statements import PersistPeople
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.chat.team.identity.statements import PersistPeople
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.member.peer import Effect, Event
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.routing.events import SendIfRoom
 
 
 class Work(Enum):

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from gossipchat.chat.files.events import REPLICA_COUNT
-from gossipchat.node.services.alerts.webhooks import REFUSAL_NOTICE_START
+from gossipchat.chat.node.services.alerts.webhooks import REFUSAL_NOTICE_START
 from testbed.soak.history import (
     Checkpoint,
     CredentialIssued,

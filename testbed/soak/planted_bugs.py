@@ -37,7 +37,7 @@ class PlantedBug(NamedTuple):
 PLANTED_BUGS = {
     "acknowledges_before_persisting": PlantedBug(
         SourceEdit(
-            "chat/delivery/outgoing.py",
+            "chat/protocol/delivery/outgoing.py",
             "        return _stored_batch(batch, ready), rejections",
             "        if all(_written_in(entry) for entry in ready):\n"
             "            rejections += self.handle_write_done(batch)\n"
@@ -48,7 +48,7 @@ PLANTED_BUGS = {
     ),
     "loses_some_received_batches": PlantedBug(
         SourceEdit(
-            "chat/delivery/incoming.py",
+            "chat/protocol/delivery/incoming.py",
             "messages=tuple(self.messages),",
             "messages=tuple(self.messages) if self.next_seq % 16 else (),",
         ),
@@ -57,7 +57,7 @@ PLANTED_BUGS = {
     ),
     "repeats_a_message_after_a_restart": PlantedBug(
         SourceEdit(
-            "api/message_streams.py",
+            "server/api/message_streams.py",
             "self._cursor = await self._find_start()",
             "start = await self._find_start()\n"
             "            self._cursor = start._replace(n=max(start.n - 1, 0))",
@@ -66,7 +66,7 @@ PLANTED_BUGS = {
     ),
     "streams_missed_messages_newest_first": PlantedBug(
         SourceEdit(
-            "storage/messages/news.py",
+            "chat/storage/messages/news.py",
             "enumerate(messages, first)",
             "enumerate(reversed(messages), first)",
         ),
@@ -74,7 +74,7 @@ PLANTED_BUGS = {
     ),
     "ignores_received_removals": PlantedBug(
         SourceEdit(
-            "team/sync/machine.py",
+            "chat/team/sync/machine.py",
             "        self._overflows += result.dropped\n",
             "        devices = result.snapshot.roster.devices\n"
             "        if any(key not in devices for key in self.roster.devices):\n"
@@ -84,12 +84,14 @@ PLANTED_BUGS = {
         caught_by=("removals_take_effect",),
     ),
     "keeps_the_cluster_key_after_a_removal": PlantedBug(
-        SourceEdit("team/roster/evaluation.py", "join(sorted(changes))", "join([])"),
+        SourceEdit(
+            "chat/team/roster/evaluation.py", "join(sorted(changes))", "join([])"
+        ),
         caught_by=("key_changes_after_a_removal", "removals_take_effect"),
     ),
     "sends_private_rooms_unencrypted": PlantedBug(
         SourceEdit(
-            "chat/core/encryption.py",
+            "chat/protocol/core/encryption.py",
             "        self._cipher = ChaCha20Poly1305(key)\n",
             "        from types import SimpleNamespace\n"
             "        copy = lambda nonce, data, associated_data: data\n"
@@ -107,7 +109,7 @@ PLANTED_BUGS = {
     ),
     "lies_in_receipts": PlantedBug(
         SourceEdit(
-            "chat/delivery/receipts.py",
+            "chat/protocol/delivery/receipts.py",
             "if tally.has.get(key) and (name := self._name_in(tally, key)):",
             "if name := self._name_in(tally, key):",
         ),
@@ -115,7 +117,7 @@ PLANTED_BUGS = {
     ),
     "leaves_deleted_text_on_disk": PlantedBug(
         SourceEdit(
-            "storage/writing/maintenance.py",
+            "chat/storage/writing/maintenance.py",
             "quiet_at = self._last_unerased_at + ERASE_DELAY\n",
             "return False\n",
         ),
@@ -123,7 +125,7 @@ PLANTED_BUGS = {
     ),
     "keeps_a_removed_webhook": PlantedBug(
         SourceEdit(
-            "node/services/alerts/webhooks.py",
+            "chat/node/services/alerts/webhooks.py",
             "await self._revocations.revoke([request.id])",
             "pass",
         ),
@@ -139,7 +141,7 @@ PLANTED_BUGS = {
     ),
     "shows_direct_messages_to_everyone_on_a_host": PlantedBug(
         SourceEdit(
-            "node/services/messaging/access.py",
+            "chat/node/services/messaging/access.py",
             "return self.person in conversation.people",
             "return True",
         ),
@@ -147,7 +149,7 @@ PLANTED_BUGS = {
     ),
     "miscounts_the_replies_in_a_thread": PlantedBug(
         SourceEdit(
-            "storage/messages/amendments.py",
+            "chat/storage/messages/amendments.py",
             "count=sum(row[2] for row in rows)",
             "count=len(rows)",
         ),

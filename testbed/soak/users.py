@@ -21,9 +21,9 @@ from gossipchat.base.errors import (
 )
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.team.person import PersonId
 from gossipchat.client.connection import Client
 from gossipchat.client.files import download_file, upload_file
-from gossipchat.team.person import PersonId
 from testbed.soak.history import (
     DeviceKind,
     Downloaded,

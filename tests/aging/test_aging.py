@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.warnings import OVERLOADED
-from gossipchat.chat.core.events import RevocationsFound
-from gossipchat.node.services.alerts.webhooks import URL_PATH
+from gossipchat.chat.node.services.alerts.webhooks import URL_PATH
+from gossipchat.chat.protocol.core.events import RevocationsFound
 from testbed.aging.ledger import Ledger, Shown
 from testbed.aging.real_nodes import install, new_fast_directory, read_everything
 from testbed.aging.server import ALERT_ROOM, SERVER, RunningServer, TeamWithServer

@@ -13,7 +13,7 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 import gossipchat
-from gossipchat.node.services.attachments.images import (
+from gossipchat.chat.node.services.attachments.images import (
     MIN_PILLOW_VERSION,
     ImageProcess,
     ImageProcessError,

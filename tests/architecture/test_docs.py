@@ -8,10 +8,6 @@ import pytest
 from msgspec import Struct
 from msgspec.structs import fields
 
-from gossipchat.api.slash.table import COMMANDS
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.core.room_roster import RoomChange
-from gossipchat.chat.core.shared_items import ItemKind
 from gossipchat.chat.files.messages import PeerMessage
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.attachments import Attachment, Thumbnail
@@ -24,15 +20,19 @@ from gossipchat.chat.model.entries import (
     Revocation,
 )
 from gossipchat.chat.model.presence_types import Profile, SessionState
-from gossipchat.daemon.command_line import NodeOptions
-from gossipchat.gossip.requests.messages import Item, RequestBatch
-from gossipchat.gossip.transfers.messages import PathMessage
-from gossipchat.gossip.wire.datagrams import Datagram
-from gossipchat.gossip.wire.frames import Frame, UnknownFrame
-from gossipchat.member import kv_file
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.storage.engine.database import SCHEMA
-from gossipchat.team.identity.statements import NameStatement, ServerProfile
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.core.room_roster import RoomChange
+from gossipchat.chat.protocol.core.shared_items import ItemKind
+from gossipchat.chat.storage.engine.database import SCHEMA
+from gossipchat.chat.team.identity.statements import NameStatement, ServerProfile
+from gossipchat.cluster.member import kv_file
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.requests.messages import Item, RequestBatch
+from gossipchat.cluster.transfers.messages import PathMessage
+from gossipchat.cluster.wire.datagrams import Datagram
+from gossipchat.cluster.wire.frames import Frame, UnknownFrame
+from gossipchat.server.api.slash.table import COMMANDS
+from gossipchat.server.daemon.command_line import NodeOptions
 from tools.generate.data_files_page import render_data_files_page
 from tools.generate.options_page import render_options_page
 

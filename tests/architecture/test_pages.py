@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.member.config.settings import TABLES, table_config
+from gossipchat.cluster.member.config.settings import TABLES, table_config
 from tests.architecture.rules import LAYERS, ROOT
 from tools.generate.commands_page import render_commands_page
 from tools.generate.requests_page import render_requests_page

@@ -34,7 +34,7 @@ def module(path: str, text: str) -> Source:
 @pytest.mark.full
 def test_modules_do_not_bypass_the_layers_through_the_top_of_the_package() -> None:
     assert violations(library_imports, *PACKAGE) == []
-    bypass = module("gossip/wire/frames.py", "from gossipchat import Cluster")
+    bypass = module("cluster/wire/frames.py", "from gossipchat import Cluster")
     assert len(violations(library_imports, bypass)) == 1
 
 
@@ -70,11 +70,11 @@ def test_only_known_modules_can_make_tls_connections() -> None:
     )
 
     assert {source.path for source in PACKAGE if uses_tls.search(source.text)} == {
-        "gossipchat/frontends/preauth_limits.py",
-        "gossipchat/frontends/web/certificates/authority.py",
-        "gossipchat/member/net/links/link.py",
-        "gossipchat/member/net/threaded_tls.py",
-        "gossipchat/node/services/alerts/web_push.py",
+        "gossipchat/server/preauth_limits.py",
+        "gossipchat/server/web/certificates/authority.py",
+        "gossipchat/cluster/member/net/links/link.py",
+        "gossipchat/cluster/member/net/threaded_tls.py",
+        "gossipchat/chat/node/services/alerts/web_push.py",
     }
 
 
@@ -87,7 +87,7 @@ def test_no_module_imports_a_test_module() -> None:
     ]
 
     assert importers == []
-    assert pattern.search("from tests.unit.api.test_messages import apply")
+    assert pattern.search("from tests.unit.server.api.test_messages import apply")
 
 
 def test_twistd_plugin_is_one_file_that_imports_only_service_maker() -> None:
@@ -122,18 +122,28 @@ def test_command_line_starts_without_importing_twisted() -> None:
     ],
 )
 def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> None:
-    core = module("gossip/membership/machine.py", text)
+    core = module("cluster/membership/machine.py", text)
     simulator = Source(path="testbed/simulator/network.py", text=text)
-    storage = module("storage/messages/reader.py", text)
+    storage = module("chat/storage/messages/reader.py", text)
 
     assert len(violations(io_violations, core)) == expected_count
     assert len(violations(io_violations, simulator)) == expected_count
     assert violations(io_violations, storage) == []
 
 
+@pytest.mark.parametrize("wrapper", ["base.system", "chat.storage"])
+def test_sans_io_code_cannot_reach_the_host_through_our_wrappers(wrapper: str) -> None:
+    core = module("chat/protocol/machine.py", f"from gossipchat.{wrapper} import files")
+    assert len(violations(io_violations, core)) == 1
+
+
 def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:
     text = "from twisted.internet import reactor"
-    for path in ("member/net/transport.py", "member/running.py", "storage/storage.py"):
+    for path in (
+        "cluster/member/net/transport.py",
+        "cluster/member/running.py",
+        "chat/storage/storage.py",
+    ):
         assert len(violations(reactor_violations, module(path, text))) == 1
     assert violations(reactor_violations, module("tap.py", text)) == []
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from bench.crowd import ROWS, measure
-from gossipchat.gossip.wire.memberlist import LARGE_PUSH_PULL_MEMBERS
+from gossipchat.cluster.wire.memberlist import LARGE_PUSH_PULL_MEMBERS
 
 pytestmark = [
     pytest.mark.processes,

@@ -9,10 +9,6 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.decoding import decode_payload
-from gossipchat.chat.core.encryption import Envelope, RoomKey, key_id_in
-from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.core.shared_items import ItemKind, SharedRoomKeys, decode_items
 from gossipchat.chat.files.messages import PeerMessage, decode_message
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.attachments import FileRecord
@@ -23,29 +19,37 @@ from gossipchat.chat.model.entries import (
     Revocation,
 )
 from gossipchat.chat.model.presence_types import Profile
-from gossipchat.chat.private_rooms.known_room import RoomSnapshot
-from gossipchat.gossip.log.batch import Batch, verify_batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.membership.identity import verified_key
-from gossipchat.gossip.requests.messages import Item, RequestBatch, decode_batch
-from gossipchat.gossip.transfers import messages as transfers
-from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import StreamReader
-from gossipchat.member.net.connections import team_key
-from gossipchat.member.net.discovery import Beacon
-from gossipchat.member.net.links.handshake import hello_mac
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.joining.join_code import JoinCode
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.protocol.core.decoding import decode_payload
+from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey, key_id_in
+from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.protocol.core.shared_items import (
+    ItemKind,
+    SharedRoomKeys,
+    decode_items,
+)
+from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.joining.join_code import JoinCode
+from gossipchat.chat.team.joining.join_messages import (
     EncryptedJoinRequest,
     InviterMessage,
     JoinerMessage,
     JoinExchange,
 )
-from gossipchat.team.roster.statements import RosterStatement, Team
-from gossipchat.team.sync.keys import ClusterKey
+from gossipchat.chat.team.roster.statements import RosterStatement, Team
+from gossipchat.chat.team.sync.keys import ClusterKey
+from gossipchat.cluster.log.batch import Batch, verify_batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.member.net.connections import team_key
+from gossipchat.cluster.member.net.discovery import Beacon
+from gossipchat.cluster.member.net.links.handshake import hello_mac
+from gossipchat.cluster.membership.identity import verified_key
+from gossipchat.cluster.requests.messages import Item, RequestBatch, decode_batch
+from gossipchat.cluster.transfers import messages as transfers
+from gossipchat.cluster.wire import datagrams, frames, memberlist, serf
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import StreamReader
 from tests.compat.releases import Release
 
 
@@ -314,7 +318,7 @@ def _members(enum: type[Enum]) -> set[str]:
 
 
 # The messages that only Serf's queries use are left out, because Serf defines them.
-# tests/unit/gossip/wire/vectors has captures of those from real agents.
+# tests/unit/cluster/wire/vectors has captures of those from real agents.
 TYPES: dict[str, set[str]] = {
     "packet": (
         _names(memberlist.Message, datagrams.Datagram, serf.Intent)

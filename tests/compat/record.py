@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 
 import gossipchat
-from gossipchat.gossip.wire import frames
-from gossipchat.node.datadir.team_files import read_team
+from gossipchat.chat.node.datadir.team_files import read_team
+from gossipchat.cluster.wire import frames
 from testbed.lab import Lab, NodeProcess, Row, pause
 from tests.compat import scenario
 from tests.compat.captures import Capture, describe, missing_types, objects_in

@@ -16,23 +16,23 @@ from gossipchat.chat.model.entries import (
     MessagePayload,
     Revocation,
 )
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.requests import messages as requests
-from gossipchat.gossip.transfers import messages as transfers
-from gossipchat.gossip.transfers.machine import GREETING
-from gossipchat.gossip.wire import datagrams, frames, memberlist
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.member.net.connections import team_key
-from gossipchat.member.net.discovery import Beacon
-from gossipchat.team.identity.statements import NameStatement, ServerProfile
-from gossipchat.team.joining import join_messages
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.joining.joiner import apply_to_join
-from gossipchat.team.person import OWNER, PersonKind, person_id
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.team.identity.statements import NameStatement, ServerProfile
+from gossipchat.chat.team.joining import join_messages
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.joiner import apply_to_join
+from gossipchat.chat.team.person import OWNER, PersonKind, person_id
+from gossipchat.chat.team.roster.statements import public_key_of
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.member.net.connections import team_key
+from gossipchat.cluster.member.net.discovery import Beacon
+from gossipchat.cluster.requests import messages as requests
+from gossipchat.cluster.transfers import messages as transfers
+from gossipchat.cluster.transfers.machine import GREETING
+from gossipchat.cluster.wire import datagrams, frames, memberlist
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import encode_stream
 from testbed.simulator.encryption import encryption_key_for
 from tests.compat.captures import Capture
 

@@ -10,7 +10,7 @@ import pytest
 from PIL import Image
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.wire.keyring import format_key
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
 from testbed.lab.invites import found_team, start_alone
@@ -20,7 +20,7 @@ from testbed.lab.servers import add_server, start_server, wait_for_server
 from testbed.lab.teams import wait_for_common_key
 from testbed.lab.webhooks import add_webhook, numbered_alert, post
 from tests.compat.contents import upload
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 TEAM = ("anna", "desktop", "bert")
 """The devices that remain in the team. The first two are Anna's."""

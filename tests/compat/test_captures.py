@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from gossipchat.gossip.transfers.messages import encode_message
-from gossipchat.gossip.wire.frames import LENGTH_BYTES, encode_frame
+from gossipchat.cluster.transfers.messages import encode_message
+from gossipchat.cluster.wire.frames import LENGTH_BYTES, encode_frame
 from tests.compat.captures import describe, missing_types, read_captures
 from tests.compat.releases import RELEASES, Release, project
 

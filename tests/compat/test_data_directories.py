@@ -11,10 +11,10 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address
-from gossipchat.node.datadir.team_files import FORMAT_VERSION
-from gossipchat.storage.engine.database import SCHEMA_VERSION, connect
-from gossipchat.storage.log.local_feed import renew_marker
-from gossipchat.team.joining.join_code import JoinCode
+from gossipchat.chat.node.datadir.team_files import FORMAT_VERSION
+from gossipchat.chat.storage.engine.database import SCHEMA_VERSION, connect
+from gossipchat.chat.storage.log.local_feed import renew_marker
+from gossipchat.chat.team.joining.join_code import JoinCode
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone
 from testbed.lab.irc import Irc
@@ -24,7 +24,7 @@ from testbed.lab.webhooks import post
 from tests.compat.contents import read_contents, read_files, read_messages
 from tests.compat.releases import RELEASES, Release, project
 from tests.compat.scenario import FRONTENDS, SERVER_OPTIONS
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
 

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageError
-from gossipchat.gossip.kv.events import Marks, SaveRows
-from gossipchat.member.kv_file import KeyValueFile
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     SCHEMA_VERSION,
     SEARCH_INDEX,
     connect,
 )
-from gossipchat.storage.storage import Storage
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.cluster.kv.events import Marks, SaveRows
+from gossipchat.cluster.member.kv_file import KeyValueFile
 from tests.compat.releases import RELEASES, Release
 
 

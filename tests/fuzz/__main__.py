@@ -26,12 +26,12 @@ MAX_CPU_SECONDS = 2.0
 slower."""
 
 INSTRUMENTED = (
-    "gossipchat.frontends",
-    "gossipchat.member.net.tls_screen",
-    "gossipchat.node.services.attachments.file_links",
-    "gossipchat.node.services.people.accounts",
-    "gossipchat.team.joining.join_messages",
-    "gossipchat.gossip.wire",
+    "gossipchat.server",
+    "gossipchat.cluster.member.net.tls_screen",
+    "gossipchat.chat.node.services.attachments.file_links",
+    "gossipchat.chat.node.services.people.accounts",
+    "gossipchat.chat.team.joining.join_messages",
+    "gossipchat.cluster.wire",
     "twisted.web.http",
     # wsproto.connection only names the frames. Instrumenting it would enlarge the
     # generator that it creates for each read, which would count as the node's memory.

@@ -27,29 +27,29 @@ from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
-from gossipchat.frontends.irc.connection import IrcConnection
-from gossipchat.frontends.preauth_limits import ConnectionSlots
-from gossipchat.frontends.serf_rpc.protocol import MalformedRpcError, RpcDecoder
-from gossipchat.frontends.serf_rpc.server import BODY_TYPES
-from gossipchat.frontends.web.attachments import FILE_PREFIX, UPLOAD_PREFIX
-from gossipchat.frontends.web.server import WEB_LIMITS
-from gossipchat.frontends.web.site import WebSite
-from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.packets import PacketCodec, label_header
-from gossipchat.gossip.wire.streams import StreamReader
-from gossipchat.member.net.links.handshake import ED25519_KEY_TYPE
-from gossipchat.member.net.tls_screen import (
-    MAX_HANDSHAKE_BYTES,
-    FrontendScreen,
-    LinkScreen,
-)
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
     JoinDenial,
 )
+from gossipchat.cluster.member.net.links.handshake import ED25519_KEY_TYPE
+from gossipchat.cluster.member.net.tls_screen import (
+    MAX_HANDSHAKE_BYTES,
+    FrontendScreen,
+    LinkScreen,
+)
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.packets import PacketCodec, label_header
+from gossipchat.cluster.wire.streams import StreamReader
+from gossipchat.server.irc.connection import IrcConnection
+from gossipchat.server.preauth_limits import ConnectionSlots
+from gossipchat.server.serf_rpc.protocol import MalformedRpcError, RpcDecoder
+from gossipchat.server.serf_rpc.server import BODY_TYPES
+from gossipchat.server.web.attachments import FILE_PREFIX, UPLOAD_PREFIX
+from gossipchat.server.web.server import WEB_LIMITS
+from gossipchat.server.web.site import WebSite
+from gossipchat.server.web.slack_payloads import parse_request
 from testbed import costly_tls
 from testbed.deferreds import result_of
 from testbed.greetings import client_hello, tls_extension, vector
@@ -57,8 +57,8 @@ from tests.compat.captures import read_captures
 from tests.compat.releases import RELEASES
 from tests.fakes import FakeNode
 from tests.fuzz.costs import Parser, Shape
-from tests.unit.api.builders import InMemoryClient
-from tests.unit.frontends.irc.builders import Server
+from tests.unit.server.api.builders import InMemoryClient
+from tests.unit.server.irc.builders import Server
 
 _LIST_ITEM = re.compile(rb"(?<=[\[, &])[^\s\[,&]{1,6}[, &]")
 

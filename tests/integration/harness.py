@@ -20,22 +20,22 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.replication.events import (
-    FrameReceived,
-    FramesReceived,
-    LinkOpened,
-)
-from gossipchat.gossip.wire.frames import Frame, Hello, encode_frame, take_frame
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.net.config import NetConfig
-from gossipchat.member.net.links.handshake import (
+from gossipchat.cluster.member.net.config import NetConfig
+from gossipchat.cluster.member.net.links.handshake import (
     LINK_VERSION,
     export_session_secret,
     hello_mac,
     make_tls_context,
 )
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.transport import Transport
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.replication.events import (
+    FrameReceived,
+    FramesReceived,
+    LinkOpened,
+)
+from gossipchat.cluster.wire.frames import Frame, Hello, encode_frame, take_frame
+from gossipchat.cluster.wire.keyring import KeyRing
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
 T = TypeVar("T")

@@ -7,18 +7,18 @@ from typing import Any, cast
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from gossipchat.api.cluster_caller import InviteServices
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.daemon.chat_service import ChatService
-from gossipchat.daemon.command_line import NodeOptions
-from gossipchat.daemon.service import MemberService
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.joining.join_code import JoinCode
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.cluster_caller import InviteServices
+from gossipchat.server.daemon.chat_service import ChatService
+from gossipchat.server.daemon.command_line import NodeOptions
+from gossipchat.server.daemon.service import MemberService
 from gossipchat.tap import build_service
-from gossipchat.team.joining.join_code import JoinCode
 from tests.integration.support import (
     POLL_INTERVAL,
     WAIT_TIMEOUT,

@@ -3,7 +3,7 @@
 import socket
 from threading import Event, current_thread
 
-from gossipchat.member.net.addresses import resolve
+from gossipchat.cluster.member.net.addresses import resolve
 from tests.integration.harness import TransportTestCase
 
 

@@ -11,9 +11,9 @@ from threading import get_ident
 import pytest
 
 from gossipchat import BroadcastId, Cluster
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.storage.engine.database import set_mark
-from gossipchat.storage.log.local_feed import MAX_ALARMS
+from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.log.local_feed import MAX_ALARMS
+from gossipchat.cluster.replication.config import ReplicationConfig
 from tests.integration.support import IntegrationTestCase
 from tests.modes import both_modes
 

@@ -28,8 +28,8 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.gossip.log.feed import PAGE_ENTRIES
-from gossipchat.library.broadcast_log import MAX_JOIN_WAIT
+from gossipchat.cluster.log.feed import PAGE_ENTRIES
+from gossipchat.library.broadcasts.log import MAX_JOIN_WAIT
 from tests.integration.support import IntegrationTestCase, alive_names, wait_until
 
 KEY = "AAECAwQFBgcICQoLDA0ODw=="

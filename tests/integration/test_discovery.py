@@ -11,9 +11,8 @@ from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.net.addresses import interfaces_for
-from gossipchat.member.net.discovery import (
+from gossipchat.cluster.member.net.addresses import interfaces_for
+from gossipchat.cluster.member.net.discovery import (
     DOMAIN,
     MAX_PENDING_JOINS,
     Beacon,
@@ -21,8 +20,9 @@ from gossipchat.member.net.discovery import (
     group_address,
     join_group,
 )
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.transport import UdpPort
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.transport import UdpPort
+from gossipchat.cluster.wire.keyring import KeyRing
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
 ALICE = Beacon(key=AuthorKey(b"a" * 32), address=Address("127.0.0.1", 1))

@@ -29,9 +29,9 @@ from gossipchat import (
     UsageError,
     WaitTimeoutError,
 )
-from gossipchat.gossip.membership.core.members import TAG_BYTES
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.membership.core.members import TAG_BYTES
 from gossipchat.library.subscriptions import MAX_UNREAD_BYTES
-from gossipchat.member.async_utils import deferred
 from tests.integration.support import IntegrationTestCase, wait_until
 from tests.modes import InChildProcesses
 from tests.reactors import reactor

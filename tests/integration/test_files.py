@@ -13,9 +13,9 @@ from gossipchat.base.types import EntryId
 from gossipchat.chat.files.reference import CHUNK_BYTES
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.file_status import Availability, FileStatusInfo
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.attachments.file_service import STALLED
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.attachments.file_service import STALLED
+from gossipchat.chat.node.services.messaging.person_view import PersonView
 from testbed.attachments import read_file, send_file, stored_files
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (

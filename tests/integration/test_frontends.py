@@ -16,18 +16,18 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SkipTest, TestCase
 
 from gossipchat.base.system.sockets import raise_descriptor_limit
-from gossipchat.frontends.http import MAX_HEAD_BYTES
-from gossipchat.frontends.irc.server import IrcFrontend
-from gossipchat.frontends.metrics import METRICS_LIMITS, MetricsFrontend
-from gossipchat.frontends.tls import generate_self_signed_pem
-from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
-from gossipchat.member.net.addresses import source_address_for
+from gossipchat.cluster.member.net.addresses import source_address_for
+from gossipchat.server.http import MAX_HEAD_BYTES
+from gossipchat.server.irc.server import IrcFrontend
+from gossipchat.server.metrics import METRICS_LIMITS, MetricsFrontend
+from gossipchat.server.tls import generate_self_signed_pem
+from gossipchat.server.web.server import WEB_LIMITS, WebFrontend
 from testbed.greetings import FFDHE8192, client_hello
 from testbed.tls import unverified_context
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
 from tests.reactors import reactor
-from tests.unit.frontends.web.clients import WebSocketClient, fetch
+from tests.unit.server.web.clients import WebSocketClient, fetch
 
 WEBSOCKET_REQUEST = (
     b"GET /socket HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n"

@@ -15,25 +15,19 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 from twisted.internet.task import Clock
 
-from gossipchat.api.cluster_caller import InviteServices
-from gossipchat.api.handlers.invites import describe_code
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address
-from gossipchat.daemon.chat_service import ChatService
-from gossipchat.daemon.service import MemberService
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.member.net.joins import send_invite_query
-from gossipchat.node.datadir.data_switch import is_switch_pending
-from gossipchat.node.machines import TEAM, team_of
-from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.node.services.team.add_server import RESTART_TIMEOUT, add_server
-from gossipchat.node.services.team.cluster_kind import admission_mode_of
-from gossipchat.node.services.team.host_requests import Asker
-from gossipchat.node.services.team.join_relay import JoinRelay, RequestLimiter
-from gossipchat.node.services.team.new_server import NewServer
-from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.node.datadir.data_switch import is_switch_pending
+from gossipchat.chat.node.machines import TEAM, team_of
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.chat.node.services.team.add_server import RESTART_TIMEOUT, add_server
+from gossipchat.chat.node.services.team.cluster_kind import admission_mode_of
+from gossipchat.chat.node.services.team.host_requests import Asker
+from gossipchat.chat.node.services.team.join_relay import JoinRelay, RequestLimiter
+from gossipchat.chat.node.services.team.new_server import NewServer
+from gossipchat.chat.team.admission_mode import AdmissionMode
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
     InviterMessage,
@@ -47,8 +41,14 @@ from gossipchat.team.joining.join_messages import (
     derive_device_key,
     invite_id,
 )
-from gossipchat.team.joining.joiner import apply_to_join, inquire
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.team.joining.joiner import apply_to_join, inquire
+from gossipchat.chat.team.roster.statements import public_key_of
+from gossipchat.cluster.member.net.joins import send_invite_query
+from gossipchat.cluster.wire.frames import InviteDelivery, InviteQuery, InviteReply
+from gossipchat.server.api.cluster_caller import InviteServices
+from gossipchat.server.api.handlers.invites import describe_code
+from gossipchat.server.daemon.chat_service import ChatService
+from gossipchat.server.daemon.service import MemberService
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
     NodeTestCase,

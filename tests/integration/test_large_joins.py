@@ -8,8 +8,8 @@ import pytest
 
 from gossipchat import Cluster, WaitTimeoutError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, encode
-from gossipchat.member.joining import MEMBER_LIST_WAIT
+from gossipchat.cluster.member.joining import MEMBER_LIST_WAIT
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Alive, encode
 from testbed.lab.stand_ins import StandIns
 from testbed.lab.waiting import wait_until
 

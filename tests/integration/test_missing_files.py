@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.daemon.chat_service import ChatService
-from gossipchat.gossip.wire.keyring import format_keyring_file
+from gossipchat.cluster.wire.keyring import format_keyring_file
+from gossipchat.server.daemon.chat_service import ChatService
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_until_all_alive
 from tests.integration.support import wait_until

@@ -19,8 +19,8 @@ from gossipchat import (
     UsageError,
     owner_of,
 )
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.wire.memberlist import Dead
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.wire.memberlist import Dead
 from gossipchat.testing import partition
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
 from tests.modes import both_modes

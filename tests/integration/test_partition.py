@@ -17,9 +17,9 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.protocols.portforward import ProxyFactory
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.events import Status
-from gossipchat.member.net.listening import bound_address
-from gossipchat.node.chat_node import ChatNode
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.cluster.member.net.listening import bound_address
+from gossipchat.cluster.membership.events import Status
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,

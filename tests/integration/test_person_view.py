@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.bodies import (
@@ -28,9 +27,10 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.storage.messages.written_since import WrittenSince
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.written_since import WrittenSince
 from tests.integration.nodes import NodeTestCase, owner_of
 from tests.integration.support import wait_until
 

@@ -10,11 +10,11 @@ from typing import Any, cast
 from twisted.internet.protocol import Protocol, ServerFactory
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership.events import OpenStream, StreamFailed
-from gossipchat.gossip.wire.memberlist import Ping
-from gossipchat.member.net.config import ProxyConfig
-from gossipchat.member.net.proxy import HEAD_START, MAX_RESPONSE_BYTES, Proxy
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.proxy import HEAD_START, MAX_RESPONSE_BYTES, Proxy
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.membership.events import OpenStream, StreamFailed
+from gossipchat.cluster.wire.memberlist import Ping
 from tests.integration.harness import KEY, RecordingTransport, TransportTestCase
 
 

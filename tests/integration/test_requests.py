@@ -25,8 +25,8 @@ from gossipchat import (
     WaitTimeoutError,
 )
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.gossip.requests.messages import MAX_PAYLOAD_BYTES
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.requests.messages import MAX_PAYLOAD_BYTES
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
 from tests.modes import InChildProcesses

@@ -20,7 +20,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import GossipChatError, StorageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.bodies import (
     Invitation,
     Kick,
@@ -30,26 +29,27 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.daemon.service import MemberService
-from gossipchat.gossip.wire.keyring import format_keyring_file
-from gossipchat.member.state_files import replace_file
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.node.machines import team_of
-from gossipchat.node.services.alerts.push import PushSubscription
-from gossipchat.node.services.alerts.webhooks import (
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.chat.node.machines import team_of
+from gossipchat.chat.node.services.alerts.push import PushSubscription
+from gossipchat.chat.node.services.alerts.webhooks import (
     AddWebhook,
     Destination,
     RemoveWebhook,
 )
-from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.storage.engine.database import set_mark
-from gossipchat.storage.log.local_feed import renew_marker
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.team.joining.inviter import IssuedInvite
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.log.local_feed import renew_marker
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.team.joining.inviter import IssuedInvite
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.member.state_files import replace_file
+from gossipchat.cluster.wire.keyring import format_keyring_file
+from gossipchat.server.daemon.service import MemberService
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
     NodeTestCase,

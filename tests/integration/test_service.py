@@ -7,8 +7,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import UNIXClientEndpoint, connectProtocol
 from twisted.protocols.basic import LineOnlyReceiver
 
-from gossipchat.gossip.membership.events import Status
-from gossipchat.member.changes import Change, ChangeKind
+from gossipchat.cluster.member.changes import Change, ChangeKind
+from gossipchat.cluster.membership.events import Status
 from tests.integration.nodes import (
     FakeProcess,
     NodeTestCase,

@@ -5,9 +5,9 @@ from threading import Event
 import pytest
 from twisted.internet.defer import ensureDeferred
 
-from gossipchat.node.machines import team_of
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.node.machines import team_of
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.sync.events import AddStatementsRequest
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
 

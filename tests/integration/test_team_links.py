@@ -4,19 +4,19 @@ from typing import Any
 
 import pytest
 
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.member.net.connections import STRANGER_READ_BYTES, team_key
+from gossipchat.cluster.member.net.links.link import MAX_UNTRUSTED_BYTES
+from gossipchat.cluster.member.net.links.transfers import READ_BYTES, TransferManager
+from gossipchat.cluster.member.net.tls_screen import MAX_LINK_RECORDS
+from gossipchat.cluster.replication.events import (
     FrameReceived,
     LinkEnded,
     LinkOpened,
     SeedNotReached,
     SeedReached,
 )
-from gossipchat.gossip.transfers.events import TransferOpened
-from gossipchat.gossip.wire.frames import Batches, Close
-from gossipchat.member.net.connections import STRANGER_READ_BYTES, team_key
-from gossipchat.member.net.links.link import MAX_UNTRUSTED_BYTES
-from gossipchat.member.net.links.transfers import READ_BYTES, TransferManager
-from gossipchat.member.net.tls_screen import MAX_LINK_RECORDS
+from gossipchat.cluster.transfers.events import TransferOpened
+from gossipchat.cluster.wire.frames import Batches, Close
 from testbed.costly_tls import key_updates
 from tests.integration.harness import (
     KEY,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gossipchat import AsyncCluster, Cluster, Status, UsageError, WaitTimeoutError
-from gossipchat.member.net.firewall import FIREWALL
+from gossipchat.cluster.member.net.firewall import FIREWALL
 from gossipchat.testing import partition
 from tests.integration.support import (
     WAIT_TIMEOUT,

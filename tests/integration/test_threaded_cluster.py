@@ -21,8 +21,8 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import AsyncCluster, Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import RefusedError, UsageError, WaitTimeoutError
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.wire.memberlist import Suspect
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.wire.memberlist import Suspect
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
 from tests.modes import InChildProcesses
 from twisted import __version__ as twisted_version

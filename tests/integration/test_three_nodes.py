@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from gossipchat.daemon.chat_service import ChatService
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.daemon.chat_service import ChatService
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,

@@ -12,7 +12,16 @@ import pytest
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.net.connections import MAX_REPORTS_PER_SECOND
+from gossipchat.cluster.member.net.newcomers import MAX_WAIT
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.streams import PROGRESS_BYTES
+from gossipchat.cluster.member.net.transport import (
+    GUARANTEED_REPLIES,
+    MAX_DISCARD_SECONDS,
+    UdpPort,
+)
+from gossipchat.cluster.membership.events import (
     FellBehind,
     OpenStream,
     PacketReceived,
@@ -21,9 +30,9 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     StreamResponseReceived,
 )
-from gossipchat.gossip.replication.events import LinkEnded
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.replication.events import LinkEnded
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.memberlist import (
     BUSY,
     Ack,
     Err,
@@ -33,16 +42,7 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     encode,
 )
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.member.net.connections import MAX_REPORTS_PER_SECOND
-from gossipchat.member.net.newcomers import MAX_WAIT
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.streams import PROGRESS_BYTES
-from gossipchat.member.net.transport import (
-    GUARANTEED_REPLIES,
-    MAX_DISCARD_SECONDS,
-    UdpPort,
-)
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
 from tests.integration.harness import (
     IPV4,
     IPV6,

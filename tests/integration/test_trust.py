@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.net.homes import Homes
+from gossipchat.cluster.member.net.local_users import LocalUsers
+from gossipchat.cluster.member.net.trust import Trust
+from gossipchat.cluster.membership.events import (
     OpenStream,
     PacketReceived,
     StreamFailed,
     StreamReceived,
 )
-from gossipchat.gossip.replication.events import DialFailed, LinkOpened
-from gossipchat.gossip.wire.memberlist import Ping, PushPull, UserMessage, encode
-from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.member.net.homes import Homes
-from gossipchat.member.net.local_users import LocalUsers
-from gossipchat.member.net.trust import Trust
+from gossipchat.cluster.replication.events import DialFailed, LinkOpened
+from gossipchat.cluster.wire.memberlist import Ping, PushPull, UserMessage, encode
+from gossipchat.cluster.wire.streams import encode_stream
 from tests.acquaintances import FakeAcquaintances
 from tests.integration.harness import RecordingTransport, TransportTestCase
 from tests.privileges import CAN_SWITCH_USER

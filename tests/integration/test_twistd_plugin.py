@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
 from twisted.plugin import getPlugins
 
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from gossipchat.tap import Options
 from tests.integration.nodes import NodeTestCase, names_with_status
 from tests.integration.support import wait_until

@@ -3,11 +3,11 @@
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive
-from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Alive
+from gossipchat.cluster.wire.serf import encode_tags
 from tests.integration.nodes import NodeTestCase
 from tests.line_counts import count_lines
 

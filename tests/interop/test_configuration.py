@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.member.config.settings import ALL_INTERFACES
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES
 from testbed.lab.lab_process import Program
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.output import CommandResult

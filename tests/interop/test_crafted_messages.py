@@ -11,12 +11,16 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.wire.datagrams import DatagramMessage, DeliveryQuestion, DialBack
-from gossipchat.gossip.wire.go_codec import pack_value
-from gossipchat.gossip.wire.keyring import KeyRing, parse_key
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
-from gossipchat.gossip.wire.packets import COMPOUND, join_parts
-from gossipchat.gossip.wire.serf import UserEventMessage, encode_serf
+from gossipchat.cluster.wire.datagrams import (
+    DatagramMessage,
+    DeliveryQuestion,
+    DialBack,
+)
+from gossipchat.cluster.wire.go_codec import pack_value
+from gossipchat.cluster.wire.keyring import KeyRing, parse_key
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
+from gossipchat.cluster.wire.packets import COMPOUND, join_parts
+from gossipchat.cluster.wire.serf import UserEventMessage, encode_serf
 from testbed.lab import Lab, MemberProcess
 from testbed.lab.fake_member import EMPTY_TAGS, FakeMember, encoded_ping
 from testbed.lab.serf import (
@@ -25,7 +29,7 @@ from testbed.lab.serf import (
     start_agent_and_node,
     wait_until_converged,
 )
-from tests.unit.gossip.wire.builders import compressed_message
+from tests.unit.cluster.wire.builders import compressed_message
 
 pytestmark = pytest.mark.processes
 

@@ -6,7 +6,7 @@ from random import SystemRandom
 
 import pytest
 
-from gossipchat.gossip.wire.memberlist import PushPull
+from gossipchat.cluster.wire.memberlist import PushPull
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.fake_member import FakeMember
 from testbed.lab.serf import (

@@ -18,7 +18,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from gossipchat.gossip.wire.keyring import format_key
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab import Lab, MemberProcess, NodeProcess, loopback_host
 from testbed.lab.output import CommandResult
 from testbed.lab.serf import SerfAgent, random_key, wait_until_converged

@@ -2,18 +2,18 @@
 
 from msgspec import msgpack
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.bodies import (
     SendableBody,
 )
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
 from testbed.team_builder import TeamBuilder
 from tests.multinode.room_nodes import WALL, Node, play, sync
 

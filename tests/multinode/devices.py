@@ -18,13 +18,13 @@ from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.effects import Publish
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.wire.datagrams import SendDatagram
-from gossipchat.storage.messages.pages import read_history
+from gossipchat.chat.storage.messages.pages import read_history
+from gossipchat.cluster.effects import Publish
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import REGISTERS
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.wire.datagrams import SendDatagram
 from testbed.deferreds import result_of
 from testbed.inline import CompleteLog
 from testbed.member_list import listed

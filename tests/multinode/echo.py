@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from gossipchat.node.services.team.host_requests import HostRequest
+from gossipchat.chat.node.services.team.host_requests import HostRequest
 
 
 class Echoed(Struct):

@@ -2,7 +2,7 @@
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model.notification_info import NotificationInfo
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.person_view import PersonView
 from tests.fakes import FakeNode
 
 

@@ -1,6 +1,6 @@
 """Groups of nodes that share a private room, with and without a team."""
 
-from gossipchat.gossip.log.chains import TipsByDevice
+from gossipchat.cluster.log.chains import TipsByDevice
 from testbed.team_builder import TeamBuilder
 from tests.multinode.room_nodes import Node, play
 

@@ -19,48 +19,48 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, Reference
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events
-from gossipchat.chat.core.room_roster import RoomStatement
-from gossipchat.chat.core.state import ChatTimer
-from gossipchat.chat.delivery.outgoing import MAX_HOLD_AFTER_START
-from gossipchat.chat.devices.handovers import SEND_DELAY
-from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.conversation import PrivateRoom, Room
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryDraft, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomMember
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.gossip import effects
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author, is_permanent
-from gossipchat.gossip.membership.events import Member, MemberForgotten
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import Load, Loaded, Salvaged
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.storage import startup
-from gossipchat.storage.messages.originals import Keys
-from gossipchat.storage.messages.pages import read_history
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
-from gossipchat.storage.writing.facts import write_fact
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.team.identity.statements import PersistPeople
-from gossipchat.team.person import AccountId, PersonId
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.room_roster import RoomStatement
+from gossipchat.chat.protocol.core.state import ChatTimer
+from gossipchat.chat.protocol.delivery.outgoing import MAX_HOLD_AFTER_START
+from gossipchat.chat.protocol.devices.handovers import SEND_DELAY
+from gossipchat.chat.protocol.machine import HOLD_CHECK_INTERVAL, Chat
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage import startup
+from gossipchat.chat.storage.messages.originals import Keys
+from gossipchat.chat.storage.messages.pages import read_history
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.chat.storage.writing.facts import write_fact
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.team.identity.statements import PersistPeople
+from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster import effects
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author, is_permanent
+from gossipchat.cluster.membership.events import Member, MemberForgotten
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import Load, Loaded, Salvaged
+from gossipchat.cluster.replication.machine import Replication
 from testbed.databases import memory_database
 from testbed.member_list import ManualMemberList
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.room_statements import entry_of, sign_under
-from tests.unit.storage.builders import expire_at
+from tests.unit.chat.storage.builders import expire_at
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))

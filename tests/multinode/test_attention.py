@@ -3,12 +3,12 @@
 import pytest
 
 from gossipchat.chat.model.notifier import INPUT_WAIT
-from gossipchat.node.services.messaging.attention import ATTENTION_SPAN
+from gossipchat.chat.node.services.messaging.attention import ATTENTION_SPAN
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 from tests.multinode.phones import Phone
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 class Desk:

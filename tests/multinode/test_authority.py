@@ -8,10 +8,7 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId, Reference
-from gossipchat.chat.core import events
-from gossipchat.chat.devices.discarding import RETRY_DELAY
 from gossipchat.chat.model.bodies import (
     Action,
     Addition,
@@ -28,15 +25,21 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.rules import RoomRules
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.messages.actions import MAX_JUDGED_BYTES, MAX_JUDGED_PER_STEP
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from gossipchat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.devices.discarding import RETRY_DELAY
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.actions import (
+    MAX_JUDGED_BYTES,
+    MAX_JUDGED_PER_STEP,
+)
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.chat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author
 from testbed.team_builder import TeamBuilder
 from tests.multinode.authority import EPOCH, LOBBY, Forger, Office
 from tests.multinode.room_nodes import ROOM, Node, play
-from tests.unit.chat.builders import of_type, raw_entry, rejection_of
+from tests.unit.chat.protocol.builders import of_type, raw_entry, rejection_of
 
 
 def hide(label: str, authority: bytes | None) -> Hide:

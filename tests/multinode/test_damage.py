@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import Reference
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import MessageKind, Notice, Say
 from gossipchat.chat.model.conversation import LOBBY, PrivateRoom
-from gossipchat.storage.messages.rows import DAMAGED_TEXT
-from gossipchat.storage.messages.search import update_index
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.rows import DAMAGED_TEXT
+from gossipchat.chat.storage.messages.search import update_index
 from testbed.attachments import send_file
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder

@@ -5,25 +5,25 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.api.message_streams import MAX_QUEUED_BYTES
 from gossipchat.base.errors import PositionError
 from gossipchat.base.types import FeedId
-from gossipchat.chat.core.events import BroadcastRequest, ReportExpired
-from gossipchat.chat.delivery.news import WAIT
-from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.core.events import BroadcastRequest, ReportExpired
+from gossipchat.chat.protocol.delivery.news import WAIT
+from gossipchat.chat.protocol.delivery.reply_wait import BACKFILL_WAIT
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.messages.broadcasts import KnownLosses, read_broadcasts
 from gossipchat.client.connection import JsonObject
-from gossipchat.gossip.effects import ExpiryNoticed
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.clock import ceiling_at
-from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
-from gossipchat.node.machines import chat_of
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.messages.broadcasts import KnownLosses, read_broadcasts
+from gossipchat.cluster.effects import ExpiryNoticed
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.clock import ceiling_at
+from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.cluster.wire.frames import FeedRanges, Have, Lack
+from gossipchat.server.api.message_streams import MAX_QUEUED_BYTES
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode
-from tests.unit.api.builders import items
+from tests.unit.server.api.builders import items
 
 pytestmark = [pytest.mark.full, pytest.mark.promise("limits")]
 

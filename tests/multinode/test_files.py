@@ -22,7 +22,6 @@ from gossipchat.base.errors import (
     StorageError,
     UsageError,
 )
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId
 from gossipchat.chat.files.events import (
     CloseDownload,
@@ -44,9 +43,7 @@ from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.file_status import Availability
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Text
-from gossipchat.gossip.effects import ValidEntriesChanged
-from gossipchat.gossip.log.entry import SALT_BYTES, Entry
-from gossipchat.node.services.attachments.file_service import (
+from gossipchat.chat.node.services.attachments.file_service import (
     MAX_UPLOADS_PER_PERSON,
     MAX_WANTED_FILES,
     ORPHAN_GRACE,
@@ -54,15 +51,18 @@ from gossipchat.node.services.attachments.file_service import (
     UNAVAILABLE,
     FileService,
 )
-from gossipchat.node.services.attachments.uploads import IDLE_TIMEOUT, Upload
-from gossipchat.node.services.messaging.person_files import FileReader
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.messages.amendments import read_message
+from gossipchat.chat.node.services.attachments.uploads import IDLE_TIMEOUT, Upload
+from gossipchat.chat.node.services.messaging.person_files import FileReader
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.messages.amendments import read_message
+from gossipchat.cluster.effects import ValidEntriesChanged
+from gossipchat.cluster.log.entry import SALT_BYTES, Entry
 from testbed.attachments import photo, read_file, send_file, stored_files
 from testbed.deferreds import result_of
 from testbed.inline import InlineExecutor
 from tests.multinode.devices import Device, Devices
-from tests.unit.node.builders import logging_failures, outcome
+from tests.unit.chat.node.builders import logging_failures, outcome
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 CONTENT = Random(1).randbytes(200_000)

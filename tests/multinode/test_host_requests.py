@@ -11,9 +11,13 @@ from twisted.python.failure import Failure
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.services.team import host_requests
-from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
+from gossipchat.chat.node.services.team import host_requests
+from gossipchat.chat.node.services.team.host_requests import (
+    Asker,
+    HostRequest,
+    HostRequests,
+)
+from gossipchat.cluster.membership.events import Status
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.echo import Echo, Echoed

@@ -12,44 +12,44 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core import events
-from gossipchat.chat.devices import handovers
-from gossipchat.chat.devices.erasing import RETRY_DELAY
 from gossipchat.chat.model.bodies import Restrict, Say
 from gossipchat.chat.model.conversation import DirectConversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.effects import Notify, RequestRejected
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.wire.datagrams import (
-    DatagramMessage,
-    ReceiptQueryDatagram,
-    SendDatagram,
-)
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.node.services.team.host import CreateLink, require_phone_only
-from gossipchat.node.services.team.hosting import Hosting
-from gossipchat.team.person import Person, PersonChanged, ServerChanged
-from gossipchat.team.roster.admins import admins_of
-from gossipchat.team.roster.changes import sign_device_list, sign_grant
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.chat.node.services.team.host import CreateLink, require_phone_only
+from gossipchat.chat.node.services.team.hosting import Hosting
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.devices import handovers
+from gossipchat.chat.protocol.devices.erasing import RETRY_DELAY
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import Person, PersonChanged, ServerChanged
+from gossipchat.chat.team.roster.admins import admins_of
+from gossipchat.chat.team.roster.changes import sign_device_list, sign_grant
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.statements import (
     RosterStatement,
     TeamRank,
     endorse_device,
     public_key_of,
     sign_consent,
 )
+from gossipchat.cluster.effects import Notify, RequestRejected
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.wire.datagrams import (
+    DatagramMessage,
+    ReceiptQueryDatagram,
+    SendDatagram,
+)
 from testbed.member_list import listed
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.room_nodes import Node
-from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.chat.builders import of_type, rejection_of, say
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
+from tests.unit.chat.protocol.builders import of_type, rejection_of, say
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 @pytest.fixture

@@ -19,7 +19,11 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.types import MAX_EPOCH, MAX_SEQ, EntryId, Reference, SortPosition
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.model.conversation import LOBBY
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.messaging.conversations import MAX_UNOPENED
+from gossipchat.chat.protocol.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
@@ -32,15 +36,11 @@ from gossipchat.chat.core.shared_items import (
     message_key_item,
     write_handover,
 )
-from gossipchat.chat.delivery.news import CHECK_INTERVAL, OFFERED_WAIT
-from gossipchat.chat.model.conversation import LOBBY
-from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_WALL_MS
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.messaging.conversations import MAX_UNOPENED
-from gossipchat.storage.messages.broadcasts import read_broadcasts
-from gossipchat.storage.messages.threads import find_thread
+from gossipchat.chat.protocol.delivery.news import CHECK_INTERVAL, OFFERED_WAIT
+from gossipchat.chat.storage.messages.broadcasts import read_broadcasts
+from gossipchat.chat.storage.messages.threads import find_thread
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY, MAX_WALL_MS
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.base.types import Address, relayed_address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
@@ -20,22 +19,23 @@ from gossipchat.base.warnings import (
     Problem,
     WarningKind,
 )
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.member.monitoring.flapping import FLAP_COUNT
-from gossipchat.member.monitoring.warning_list import (
+from gossipchat.chat.node.services.alerts.webhooks import AddWebhook, Destination
+from gossipchat.chat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
+from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
+from gossipchat.cluster.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
 )
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.alerts.webhooks import AddWebhook, Destination
-from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import RUN_TAG
+from gossipchat.server.api.cluster_caller import ClusterCaller
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 from tests.multinode.phones import Phone
-from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.frontends.irc.builders import Server
+from tests.unit.server.api.builders import InMemoryClient, items
+from tests.unit.server.irc.builders import Server
 
 LOST = ("The server monitor is unreachable", "Alerts in #ops cannot arrive.")
 FLAPPING = (

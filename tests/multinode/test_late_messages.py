@@ -7,7 +7,7 @@ from gossipchat.base.types import Reference
 from gossipchat.chat.model.bodies import Say
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, forge
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 pytestmark = pytest.mark.full
 

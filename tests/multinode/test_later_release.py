@@ -13,14 +13,14 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Reference
-from gossipchat.chat.core.room_roster import RoomChange
 from gossipchat.chat.model.bodies import WITHDRAWAL
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
-from gossipchat.storage.engine.database import connect
-from gossipchat.storage.messages.rows import try_decode_message
-from gossipchat.team.roster.statements import HEADER_BYTES
+from gossipchat.chat.protocol.core.room_roster import RoomChange
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.messages.rows import try_decode_message
+from gossipchat.chat.team.roster.statements import HEADER_BYTES
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import SALT_BYTES, Entry, lock_of
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.room_nodes import ROOM, Node, play

@@ -14,13 +14,21 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ, EntryId, Reference
 from gossipchat.base.warnings import Audience
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.encryption import DIRECT_CONTEXT, Envelope
-from gossipchat.chat.core.events import MessagesOpened, SharePreferences
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.model.bodies import Edit, Invitation, Redaction, Say
+from gossipchat.chat.model.conversation import (
+    DirectConversation,
+    NotifyLevel,
+    PublicRoom,
+)
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.presence_types import Presence
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core.encryption import DIRECT_CONTEXT, Envelope
+from gossipchat.chat.protocol.core.events import MessagesOpened, SharePreferences
+from gossipchat.chat.protocol.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
@@ -31,31 +39,23 @@ from gossipchat.chat.core.shared_items import (
     message_key_item,
     write_handover,
 )
-from gossipchat.chat.devices.handovers import (
+from gossipchat.chat.protocol.devices.handovers import (
     PREFERENCE_BURST,
     PREFERENCE_INTERVAL,
     RETRY_DELAY,
 )
-from gossipchat.chat.model.bodies import Edit, Invitation, Redaction, Say
-from gossipchat.chat.model.conversation import (
-    DirectConversation,
-    NotifyLevel,
-    PublicRoom,
-)
-from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.chat.model.presence_types import Presence
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry, lock_of
-from gossipchat.gossip.log.feed import Author, derive_deletion_key
-from gossipchat.node.machines import chat_of
-from gossipchat.storage.handovers import MAX_STEP_BYTES, read_shared_items
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.handovers import MAX_STEP_BYTES, read_shared_items
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY, Entry, lock_of
+from gossipchat.cluster.log.feed import Author, derive_deletion_key
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers
 from tests.multinode.devices import Device, Devices
 from tests.multinode.room_nodes import Node
-from tests.unit.chat.builders import of_type, raw_entry, say
+from tests.unit.chat.protocol.builders import of_type, raw_entry, say
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 OPS = PublicRoom(RoomName("#ops"))

@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from gossipchat.base.outages import Cause, Outcome
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import NO_RELAY, NOT_DELIVERING, STORAGE_FAILING
-from gossipchat.gossip.membership.events import Member, MemberChanged, Status
-from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.node.services.alerts.webhooks import AddWebhook, Destination
+from gossipchat.chat.node.services.alerts.webhooks import AddWebhook, Destination
+from gossipchat.cluster.membership.events import Member, MemberChanged, Status
+from gossipchat.cluster.membership.identity import RUN_TAG
 from testbed.deferreds import result_of
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
-from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.apps.tui.session_driver import SessionDriver
-from tests.unit.frontends.irc.builders import Server, texts
+from tests.unit.server.api.builders import InMemoryClient, items
+from tests.unit.server.irc.builders import Server, texts
 
 PROBLEMS = {
     "disk": STORAGE_FAILING.problem("the disk is full"),

@@ -6,16 +6,18 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model import notifier
 from gossipchat.chat.model.notification_info import NotificationInfo
-from gossipchat.node.services.alerts.push import TEST_NOTIFICATION
-from gossipchat.node.services.alerts.web_push import is_private
-from gossipchat.node.services.messaging.attention import ATTENTION_SPAN
-from gossipchat.node.services.messaging.notifications import ANNOUNCEMENT_RETRY_DELAY
+from gossipchat.chat.node.services.alerts.push import TEST_NOTIFICATION
+from gossipchat.chat.node.services.alerts.web_push import is_private
+from gossipchat.chat.node.services.messaging.attention import ATTENTION_SPAN
+from gossipchat.chat.node.services.messaging.notifications import (
+    ANNOUNCEMENT_RETRY_DELAY,
+)
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 from tests.multinode.phones import Phone
-from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.node.builders import logging_failures
+from tests.unit.chat.node.builders import logging_failures
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 @pytest.fixture

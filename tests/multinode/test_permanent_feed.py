@@ -3,12 +3,12 @@
 import pytest
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
-from gossipchat.chat.core.events import RevokeRequest
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.log.feed import is_permanent
-from gossipchat.storage.revocations import find_revoked
+from gossipchat.chat.protocol.core.events import RevokeRequest
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.revocations import find_revoked
+from gossipchat.cluster.log.feed import is_permanent
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import Node, play, sync
 

@@ -19,11 +19,19 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ, AuthorKey
-from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
-from gossipchat.chat.core.events import MAX_ROOM_NAMES, FindRoomKeys, RememberRoom
-from gossipchat.chat.core.room_roster import (
+from gossipchat.chat.model.bodies import MessageKind, Say
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
+from gossipchat.chat.model.room_view import RoomState
+from gossipchat.chat.model.search_query import Term
+from gossipchat.chat.protocol.core.encryption import SEEN_TAG_BYTES, RoomKey
+from gossipchat.chat.protocol.core.events import (
+    MAX_ROOM_NAMES,
+    FindRoomKeys,
+    RememberRoom,
+)
+from gossipchat.chat.protocol.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
     MAX_READERS,
@@ -33,36 +41,35 @@ from gossipchat.chat.core.room_roster import (
     RoomChange,
     RoomStatement,
 )
-from gossipchat.chat.machine import REREAD_RETRY_DELAY
-from gossipchat.chat.model.bodies import MessageKind, Say
-from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
-from gossipchat.chat.model.room_view import RoomState
-from gossipchat.chat.model.search_query import Term
-from gossipchat.chat.private_rooms.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
-from gossipchat.chat.private_rooms.room_keys import MAX_BACKFILLED_KEYS
-from gossipchat.chat.private_rooms.tracker import MAX_KEY_BOX_BYTES
-from gossipchat.gossip import effects
-from gossipchat.gossip.log.batch import Batch, sign_batch, verify_batch
-from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage import startup
-from gossipchat.storage.messages.search import search, update_index
-from gossipchat.storage.repair import move_aside
-from gossipchat.storage.writing.batch_writer import write_batches
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.protocol.machine import REREAD_RETRY_DELAY
+from gossipchat.chat.protocol.private_rooms.known_room import (
+    MAX_STATEMENT_BYTES,
+    RoomSnapshot,
+)
+from gossipchat.chat.protocol.private_rooms.room_keys import MAX_BACKFILLED_KEYS
+from gossipchat.chat.protocol.private_rooms.tracker import MAX_KEY_BOX_BYTES
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage import startup
+from gossipchat.chat.storage.messages.search import search, update_index
+from gossipchat.chat.storage.repair import move_aside
+from gossipchat.chat.storage.writing.batch_writer import write_batches
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import (
     RosterStatement,
     Team,
     TeamRank,
 )
+from gossipchat.cluster import effects
+from gossipchat.cluster.log.batch import Batch, sign_batch, verify_batch
+from gossipchat.cluster.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.log.feed import Author
 from tests.ciphers import cipher_of, readers
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
-from tests.unit.storage.builders import corrupt_batches
+from tests.unit.chat.storage.builders import corrupt_batches
 
 MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN

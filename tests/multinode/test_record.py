@@ -11,29 +11,29 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.export.timeline import (
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
+from gossipchat.base.types import EntryId
+from gossipchat.chat.model.alerts import Alert
+from gossipchat.chat.model.bodies import Notice, Say, Topic
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.node.machines import TEAM
+from gossipchat.chat.node.services.messaging.outage_history import (
+    ContactChange,
+    contact_changes,
+)
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.reading.outages import END_OF_TIME
+from gossipchat.client.moments import count_messages_above
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.export.timeline import (
     ExportedTimeline,
     SectionEnd,
     SplitChange,
     TimelineEntry,
     TimelineMessage,
 )
-from gossipchat.api.message_streams import MessageTotals
-from gossipchat.base.room_names import RoomName
-from gossipchat.base.types import EntryId
-from gossipchat.chat.model.alerts import Alert
-from gossipchat.chat.model.bodies import Notice, Say, Topic
-from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.client.moments import count_messages_above
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.machines import TEAM
-from gossipchat.node.services.messaging.outage_history import (
-    ContactChange,
-    contact_changes,
-)
-from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.storage.reading.outages import END_OF_TIME
+from gossipchat.server.api.message_streams import MessageTotals
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock, read_wall_clock
 from tests.multinode.phones import Phone

@@ -13,10 +13,23 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.events import MessagesDiscarded, RoomRecord, records_in
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.feed import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.team.team_admin import has_whole_logs
+from gossipchat.chat.protocol.core.events import (
+    MessagesDiscarded,
+    RoomRecord,
+    records_in,
+)
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.messages.discarding import (
+    MAX_ROWS_PER_STEP,
+    read_restricted_devices,
+)
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.feed import (
     MAX_BRANCHES,
     MAX_SEGMENTS,
     PAGE_ENTRIES,
@@ -24,31 +37,22 @@ from gossipchat.gossip.log.feed import (
     Author,
     Segment,
 )
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.replication.events import (
     CorruptionFound,
     FrameReceived,
     LinkEnded,
     LinkOpened,
 )
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import Batches, Digest, FeedRanges, Have, Want
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.team.team_admin import has_whole_logs
-from gossipchat.storage.engine import database
-from gossipchat.storage.messages.discarding import (
-    MAX_ROWS_PER_STEP,
-    read_restricted_devices,
-)
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.frames import Batches, Digest, FeedRanges, Have, Want
 from testbed.inline import InlineStorage
 from testbed.member_list import ManualMemberList
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
-from tests.unit.api.builders import items
 from tests.unit.apps.tui.screen_driver import ScreenDriver
-from tests.unit.frontends.irc.builders import Server
+from tests.unit.server.api.builders import items
+from tests.unit.server.irc.builders import Server
 
 
 @pytest.fixture

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import Reference
-from gossipchat.chat.core import events
 from gossipchat.chat.model.bodies import MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.messages.pages import read_messages
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.pages import read_messages
 from tests.multinode.room_nodes import CONFIG, ROOM, Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))

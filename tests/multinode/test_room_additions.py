@@ -6,15 +6,15 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.core import events
-from gossipchat.chat.delivery import outgoing
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.chat.private_rooms import known_room, room_actions
-from gossipchat.gossip import effects
-from gossipchat.team.roster.changes import sign_grant
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.delivery import outgoing
+from gossipchat.chat.protocol.private_rooms import known_room, room_actions
+from gossipchat.chat.team.roster.changes import sign_grant
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster import effects
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, Node, play, sync
 

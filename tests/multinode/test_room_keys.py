@@ -11,31 +11,34 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import Envelope, RoomKey
-from gossipchat.chat.core.events import RoomRecord
-from gossipchat.chat.core.room_roster import MAX_READERS
-from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
-from gossipchat.chat.devices.handovers import RETRY_DELAY
-from gossipchat.chat.machine import REREAD_RETRY_DELAY
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.chat.private_rooms.known_room import MAX_SENDERS
-from gossipchat.gossip import effects
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage import startup
-from gossipchat.storage.private_rooms.room_keys import MAX_REREAD_BYTES
-from gossipchat.storage.private_rooms.room_records import RoomRecords
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.team.roster.changes import sign_device_list
-from gossipchat.team.roster.statements import MAX_DEVICES, TeamRank
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
+from gossipchat.chat.protocol.core.events import RoomRecord
+from gossipchat.chat.protocol.core.room_roster import MAX_READERS
+from gossipchat.chat.protocol.core.shared_items import (
+    MAX_ROOM_KEYS_PER_ENTRY,
+    SharedRoomKeys,
+)
+from gossipchat.chat.protocol.devices.handovers import RETRY_DELAY
+from gossipchat.chat.protocol.machine import REREAD_RETRY_DELAY
+from gossipchat.chat.protocol.private_rooms.known_room import MAX_SENDERS
+from gossipchat.chat.storage import startup
+from gossipchat.chat.storage.private_rooms.room_keys import MAX_REREAD_BYTES
+from gossipchat.chat.storage.private_rooms.room_records import RoomRecords
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.team.roster.changes import sign_device_list
+from gossipchat.chat.team.roster.statements import MAX_DEVICES, TeamRank
+from gossipchat.cluster import effects
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.clock import COUNTER_BITS
+from gossipchat.cluster.log.feed import Author
 from testbed.team_builder import TeamBuilder
 from tests.multinode.private_rooms import Office, family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.room_statements import entry_of, sign_under
-from tests.unit.storage.builders import expire_at
+from tests.unit.chat.storage.builders import expire_at
 
 DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS

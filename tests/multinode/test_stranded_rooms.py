@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
-from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.alerts.webhooks import Destination, find_private_room
-from gossipchat.node.services.team.removal_text import describe_stranded
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.alerts.webhooks import Destination, find_private_room
+from gossipchat.chat.node.services.team.removal_text import describe_stranded
+from gossipchat.chat.protocol.core.events import CreateRoomRequest
+from gossipchat.chat.room_names import RoomName
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 

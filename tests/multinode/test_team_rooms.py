@@ -7,22 +7,22 @@ from msgspec import msgpack
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
-from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.devices.handovers import RETRY_DELAY
 from gossipchat.chat.model.bodies import MessageKind, Say
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.chat.private_rooms.known_room import RoomSnapshot
-from gossipchat.chat.private_rooms.room_loader import MAX_UNAUTHORIZED_BYTES
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.devices.handovers import RETRY_DELAY
+from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
+from gossipchat.chat.protocol.private_rooms.room_loader import MAX_UNAUTHORIZED_BYTES
+from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers
 from tests.multinode.private_rooms import Office
 from tests.multinode.room_nodes import ROOM, Node, play, sync
 from tests.room_statements import entry_of
-from tests.unit.chat.builders import say
+from tests.unit.chat.protocol.builders import say
 
 
 def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:

@@ -6,14 +6,14 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.reading.unread import MIN_SKIPPED_ROWS
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.reading.unread import MIN_SKIPPED_ROWS
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices
 

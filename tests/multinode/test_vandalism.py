@@ -13,19 +13,23 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.room_names import room_name
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.bodies import Edit, Say, SendableBody, Topic, Unhide
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.rules import change_id
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.node.times import iso_time
-from gossipchat.storage.messages.written_since import PAGE_ENTRIES
-from gossipchat.team.roster.statements import FormerDevice, RosterStatement, TeamRank
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.storage.messages.written_since import PAGE_ENTRIES
+from gossipchat.chat.team.roster.statements import (
+    FormerDevice,
+    RosterStatement,
+    TeamRank,
+)
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY, Entry
+from gossipchat.cluster.log.feed import Author
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode, forge

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.warnings import RESTART_SECONDS
-from gossipchat.gossip.membership.events import Status
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.membership.events import Status
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 

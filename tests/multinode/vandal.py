@@ -7,7 +7,6 @@ from random import Random
 
 from msgspec import msgpack
 
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import Reference
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.bodies import MessageKind, SendableBody
@@ -19,12 +18,13 @@ from gossipchat.chat.model.entries import (
     MessagePayload,
     Revocation,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.node.machines import chat_of
-from gossipchat.team.identity.statements import MAX_STATEMENT_NUMBER, NameStatement
-from gossipchat.team.person import OWNER, AccountId, PersonId, PersonKind
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.identity.statements import MAX_STATEMENT_NUMBER, NameStatement
+from gossipchat.chat.team.person import OWNER, AccountId, PersonId, PersonKind
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY, Entry
+from gossipchat.cluster.log.feed import Author
 from testbed.attachments import send_file
 from tests.inline_team import InlineTeam
 

@@ -116,7 +116,7 @@ def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> Non
     assert wheel.name.endswith("-py3-none-any.whl")
     assert "twisted/plugins/gossipchat_plugin.py" in paths
     assert "gossipchat/py.typed" in paths
-    assert "gossipchat/frontends/web/static/index.html" in paths
+    assert "gossipchat/server/web/static/index.html" in paths
     assert "twisted/__init__.py" not in paths, "this would overwrite Twisted's own file"
     roots = {path.partition("/")[0] for path in paths}
     assert roots == {"gossipchat", "twisted", metadata_path.partition("/")[0]}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.system.autostart import SystemdUnit
+from gossipchat.server.autostart import SystemdUnit
 from testbed.lab import Lab
 from testbed.lab.processes import BIN
 from testbed.lab.waiting import DEFAULT_TIMEOUT

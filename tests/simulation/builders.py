@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.gossip.membership.events import MemberChanged, Status
+from gossipchat.cluster.membership.events import MemberChanged, Status
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.selection import BEFORE_RELEASE
 

@@ -11,7 +11,7 @@ import pytest
 
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.node.machines import chat_of
+from gossipchat.chat.node.machines import chat_of
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK, Harness
 from testbed.simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace

@@ -11,9 +11,9 @@ from twisted.python import usage
 
 from gossipchat.base.errors import ConfigError, RefusedError
 from gossipchat.base.system.directories import default_data_dir
-from gossipchat.daemon.build_settings import COMMAND_LINE_OPTIONS
-from gossipchat.daemon.command_line import HELP_WIDTH, NodeOptions
-from gossipchat.member.config.settings import TABLES, NodeSettings
+from gossipchat.cluster.member.config.settings import TABLES, NodeSettings
+from gossipchat.server.daemon.build_settings import COMMAND_LINE_OPTIONS
+from gossipchat.server.daemon.command_line import HELP_WIDTH, NodeOptions
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from gossipchat.team.identity import confusables
+from gossipchat.chat.team.identity import confusables
 from tools.generate import confusables_table, stable_names
 from tools.generate.commands_page import render_commands_page
 from tools.generate.data_files_page import render_data_files_page

@@ -1,5 +1,5 @@
 """
-Generate ``gossipchat/team/identity/confusables.py`` from the data of UTS #39.
+Generate ``gossipchat/chat/team/identity/confusables.py`` from the data of UTS #39.
 
 The ``confusable_homoglyphs`` package ships that data as 900 kB of JSON. Parsing it
 takes 60 ms, which would stall a node the first time that it sees a non-ASCII handle.

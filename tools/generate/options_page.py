@@ -2,8 +2,8 @@
 Generate the tables of docs/reference/node-options.md from the options' declarations.
 """
 
-from gossipchat.daemon.build_settings import COMMAND_LINE_OPTIONS
-from gossipchat.member.config.options import NodeOption, OptionGroup
+from gossipchat.cluster.member.config.options import NodeOption, OptionGroup
+from gossipchat.server.daemon.build_settings import COMMAND_LINE_OPTIONS
 from tools.generate.pages import with_generated_part
 
 

@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import Any
 
 from gossipchat.base.stability import stable_fields
-from gossipchat.member.config.settings import TABLES, table_config
+from gossipchat.cluster.member.config.settings import TABLES, table_config
 
 INTRODUCTION = """\
 # Settings

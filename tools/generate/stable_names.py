@@ -37,13 +37,13 @@ from gossipchat.base.status import MemoryStatus, NodeStatus, TeamStatus
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
 from gossipchat.base.usage import DurationHistogram
 from gossipchat.base.warnings import KINDS
-from gossipchat.daemon.build_settings import COMMAND_LINE_OPTIONS
-from gossipchat.frontends.metrics import PATHS
-from gossipchat.frontends.web import webhooks
-from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.gossip.membership.events import Status
-from gossipchat.member.config.settings import TABLES, table_config
-from gossipchat.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
+from gossipchat.cluster.member.config.settings import TABLES, table_config
+from gossipchat.cluster.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.daemon.build_settings import COMMAND_LINE_OPTIONS
+from gossipchat.server.metrics import PATHS
+from gossipchat.server.web import webhooks
+from gossipchat.server.web.slack_payloads import parse_request
 from tools.generate.stable_api import (
     Scope,
     commands_in,

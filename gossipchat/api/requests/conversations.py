@@ -16,7 +16,7 @@ from gossipchat.api.requests.messages import WriteRequest
 from gossipchat.base.stability import Provisional, provisional
 from gossipchat.chat.model.conversation import NotifyLevel
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 
 class RoomInfo(Result, frozen=True, kw_only=True):

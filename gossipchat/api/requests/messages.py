@@ -26,7 +26,7 @@ from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.replies import ParentState
 from gossipchat.chat.model.spans import Spans
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 MAX_PAGE_LENGTH = 1000
 """Maximum number of messages that a request can ask for with ``limit`` or ``last``."""

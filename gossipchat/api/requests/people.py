@@ -15,7 +15,7 @@ from gossipchat.api.requests.base import (
 from gossipchat.base.stability import Provisional, provisional
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
-from gossipchat.team.person import PersonId, PersonKind, Role
+from gossipchat.chat.team.person import PersonId, PersonKind, Role
 
 
 class Absence(StrEnum):

@@ -17,7 +17,7 @@ from gossipchat.api.requests.base import (
 )
 from gossipchat.api.requests.messages import Message, PageLimit
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 MAX_SEEN = 200
 """Maximum number of messages that one ``read`` request can list."""

@@ -11,8 +11,8 @@ from gossipchat.api.requests.base import (
 )
 from gossipchat.api.requests.invites import InviteCode
 from gossipchat.api.requests.webhooks import WebhookInfo
-from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.person import PersonId, Role
+from gossipchat.chat.team.admission_mode import AdmissionMode
+from gossipchat.chat.team.person import PersonId, Role
 
 DeviceRef = str
 """A device's name, or a prefix of its ID."""

@@ -50,7 +50,7 @@ def _parse_options(args: Sequence[str]) -> Any:
     from twisted.python import usage
     from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 
-    from gossipchat.daemon.command_line import NodeOptions
+    from gossipchat.server.daemon.command_line import NodeOptions
 
     plugin = ServiceMaker(
         "gossipchat", "gossipchat.tap", "Run a gossipchat node.", "gossipchat"

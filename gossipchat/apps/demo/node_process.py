@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from gossipchat.apps.demo.nodes import HOST
 from gossipchat.base.types import Address
-from gossipchat.member.net.firewall import FIREWALL, Partition
+from gossipchat.cluster.member.net.firewall import FIREWALL, Partition
 
 STDIN_FD = 0
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from msgspec import Struct, field
 
 from gossipchat.api import schema
-from gossipchat.api.slash.lookalikes import strip_invisible
+from gossipchat.api.lookalikes import strip_invisible
 from gossipchat.apps.tui.drafts import ReplyTarget
 from gossipchat.apps.tui.requests import PendingRequest, PendingRequests
 from gossipchat.base.errors import GossipChatError, RateLimitError

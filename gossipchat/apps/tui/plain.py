@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from typing import NamedTuple, Self
 
-from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
+from gossipchat.api.lookalikes import VI_QUIT_COMMANDS
 from gossipchat.apps.tui.code_lines import CodeJoiner
 from gossipchat.apps.tui.notices import notice
 from gossipchat.apps.tui.outbox import now_ms

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
+from gossipchat.api.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
 from gossipchat.apps.tui.network import NetworkSummary

@@ -27,7 +27,7 @@ from gossipchat.chat.model.spans import (
     replace_leaves,
     with_current_nicks,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 PAGE_SIZE = 100
 """Number of messages that are loaded at a time, on opening and when scrolling."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from gossipchat.api import schema
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 REPEAT_INTERVAL = 3.0
 EXPIRY = 6.0

@@ -26,9 +26,9 @@ from gossipchat.apps.tui.notices import (
     notice,
 )
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.chat.team.person import PersonId
 from gossipchat.client.formatting.directory import format_availability
 from gossipchat.client.formatting.text import escape_controls
-from gossipchat.team.person import PersonId
 
 ALIVE = "alive"
 SUSPECT = "suspect"

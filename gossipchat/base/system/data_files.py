@@ -3,7 +3,8 @@ Declare every file of a data directory, and how it is treated.
 
 The list of files in a backup, the files that a new identity replaces, the response to
 damage and the table in docs/reference/storage-format.md are all derived from these
-declarations. ``gossipchat.member.state_files`` reads and writes the small files.
+declarations. ``gossipchat.cluster.member.state_files`` reads and writes the small
+files.
 
 A declaration can be used as a relative path: ``data_dir / IDENTITY_FILE``.
 """

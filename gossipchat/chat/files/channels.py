@@ -2,8 +2,8 @@
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files.messages import FileBlock, PeerMessage
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.transfers.messages import encode_message
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.transfers.messages import encode_message
 
 
 class TransferChannels:

@@ -23,7 +23,7 @@ from gossipchat.chat.files.events import DownloadProgress, DownloadStage, Effect
 from gossipchat.chat.files.fetch import FileFetch
 from gossipchat.chat.files.members import MemberView, rank_members
 from gossipchat.chat.files.reference import FileRef
-from gossipchat.gossip.effects import Notify
+from gossipchat.cluster.effects import Notify
 
 MAX_RUNNING = 12
 """Maximum number of running downloads. The limit applies separately to the downloads

@@ -16,8 +16,8 @@ from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files.reference import FileRef
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.transfers.events import FileInput, Flush
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.transfers.events import FileInput, Flush
 
 # --- Events from the node -------------------------------------------------------------
 

@@ -21,7 +21,7 @@ from gossipchat.chat.files.events import Effect, WriteBlocks
 from gossipchat.chat.files.format import is_valid_chunk, is_valid_page
 from gossipchat.chat.files.messages import BlockRequest, CopyState, FileBlock, FileQuery
 from gossipchat.chat.files.reference import CHUNK_BYTES, FileRef
-from gossipchat.gossip.effects import Count
+from gossipchat.cluster.effects import Count
 
 QUERIES_PER_ROUND = 3
 """Number of members that are asked at a time whether they have the file. The uploader

@@ -6,7 +6,7 @@ This module tracks which files are on disk, and dispatches events to the other p
 - ``replicas`` asks members to keep copies, and knows who has synced one.
 - ``downloads`` schedules the files to fetch, and ``fetch`` pulls the blocks of one.
 - ``serving`` reads the blocks that other members request.
-- ``channels`` sends the messages, on the paths of ``gossipchat.gossip.transfers``.
+- ``channels`` sends the messages, on the paths of ``gossipchat.cluster.transfers``.
 
 See docs/explanation/files.md for the design.
 """
@@ -34,11 +34,11 @@ from gossipchat.chat.files.messages import (
 from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.chat.files.replicas import MAX_ACCEPTED_RANK, ReplicaPlanner
 from gossipchat.chat.files.serving import BlockServer
-from gossipchat.gossip.effects import Count, StartTimer, TimerFired
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.transfers.events import Delivery, FileInput, Flush
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster.effects import Count, StartTimer, TimerFired
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.transfers.events import Delivery, FileInput, Flush
+from gossipchat.cluster.transfers.machine import Transfers
 
 TICK_INTERVAL = 0.25
 """Seconds between checks of timeouts while there are downloads."""

@@ -16,7 +16,7 @@ from gossipchat.chat.files.reference import (
     MAX_FILE_BYTES,
     FileRef,
 )
-from gossipchat.gossip.transfers.messages import TransferMessage, decode_with
+from gossipchat.cluster.transfers.messages import TransferMessage, decode_with
 
 MAX_BLOCKS_PER_REQUEST = 64
 

@@ -22,7 +22,7 @@ from gossipchat.chat.files.events import REPLICA_COUNT, Effect, ReplicasChanged
 from gossipchat.chat.files.members import MemberView, is_uploaded_here, rank_members
 from gossipchat.chat.files.messages import CopyState, FileQuery, FileReport
 from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
-from gossipchat.gossip.effects import Notify
+from gossipchat.cluster.effects import Notify
 
 HOUR = 3600.0
 

@@ -13,7 +13,7 @@ from gossipchat.chat.files.messages import (
     FileReport,
 )
 from gossipchat.chat.files.reference import MAX_BLOCK_BYTES, FileRef
-from gossipchat.gossip.effects import Count
+from gossipchat.cluster.effects import Count
 
 MAX_REQUESTERS = 128
 

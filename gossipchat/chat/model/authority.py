@@ -29,15 +29,15 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.chains import (
+from gossipchat.chat.team.roster.admins import Admins, Appointment
+from gossipchat.cluster.log.chains import (
     Anchor,
     ChainTrace,
     TipsByDevice,
     anchors_by_feed,
     trace_chains,
 )
-from gossipchat.gossip.log.feed import Feed
-from gossipchat.team.roster.admins import Admins, Appointment
+from gossipchat.cluster.log.feed import Feed
 
 
 class ActionVerdict(IntEnum):

@@ -20,7 +20,7 @@ from gossipchat.base.stability import stable_enum
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.attachments import Attachment
-from gossipchat.team.person import CheckedPersonId
+from gossipchat.chat.team.person import CheckedPersonId
 
 MAX_MENTIONS = 50
 """Maximum number of different people that one message can mention."""

@@ -4,7 +4,6 @@ from enum import StrEnum
 
 from msgspec import field
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.stability import Provisional
 from gossipchat.base.types import Result
 from gossipchat.chat.model.conversation import (
@@ -16,7 +15,8 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
 from gossipchat.chat.model.spans import Spans
-from gossipchat.team.person import PersonId
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
 
 
 class ConversationKind(StrEnum):

@@ -34,8 +34,8 @@ from gossipchat.chat.model.replies import (
 )
 from gossipchat.chat.model.rules import RuleKey, change_id, rule_changed_by
 from gossipchat.chat.model.spans import Spans, Text, mentioned_people
-from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS, displayed_time
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS, displayed_time
 
 ALERT_LIFETIME_MS = 86_400_000
 """Age above which an alert is history, and nobody would take it for a current one."""

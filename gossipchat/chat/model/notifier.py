@@ -29,7 +29,7 @@ from gossipchat.chat.model.conversation import Conversation, NotifyLevel, Public
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 TICK = 2.0
 """Seconds between two steps. Every message waits for at least one tick, in which a

@@ -25,7 +25,7 @@ from gossipchat.chat.model.spans import (
     plain_text,
     with_current_nicks,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 MAX_EXCERPT_CHARACTERS = 80
 

@@ -4,10 +4,10 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.team.person import PersonId
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
 
 
 class RoomState(StrEnum):

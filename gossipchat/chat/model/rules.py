@@ -19,7 +19,6 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import (
     CHANGE_ID_BYTES,
@@ -34,7 +33,8 @@ from gossipchat.chat.model.bodies import (
     Unhide,
 )
 from gossipchat.chat.model.conversation import LOBBY, Conversation, PublicRoom, Room
-from gossipchat.team.person import PersonId
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
 
 Row = TypeVar("Row")
 

@@ -3,7 +3,7 @@ Find the code in a text: blocks between fences, and inline code between backtick
 
 Nothing in code is completed, replaced, formatted or taken for a command, so the parser
 and every client must agree on where code is. The web UI has the same rules in
-``typed-code.js``, and ``tests/unit/chat/typed_code.json`` tests both.
+``typed-code.js``, and ``tests/unit/chat/model/typed_code.json`` tests both.
 """
 
 import re

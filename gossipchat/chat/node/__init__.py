@@ -1,5 +1,5 @@
 """
 The services of chat and of teams.
 
-Start reading at ``chat_node``, which adds the ``services`` to a ``gossipchat.member``.
+Start reading at ``chat_node``, which adds the ``services`` to a ``RunningMember``.
 """

@@ -51,27 +51,27 @@ from gossipchat.base.system.files import (
     sync_directory,
     sync_file,
 )
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
-from gossipchat.member import kv_file
-from gossipchat.member.data_dir import lock_data_dir, read_identity
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.state_files import (
-    lost_team_advice,
-    read_file,
-    refuse_newer_version,
-)
-from gossipchat.node.datadir.data_switch import (
+from gossipchat.chat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
     is_switch_pending,
     stage_switch,
 )
-from gossipchat.node.datadir.team_files import read_team
-from gossipchat.node.services.alerts.webhooks import read_webhooks
-from gossipchat.node.services.people.accounts import read_sessions
-from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.storage.engine import database
-from gossipchat.storage.people import read_people
+from gossipchat.chat.node.datadir.team_files import read_team
+from gossipchat.chat.node.services.alerts.webhooks import read_webhooks
+from gossipchat.chat.node.services.people.accounts import read_sessions
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.people import read_people
+from gossipchat.cluster.member import kv_file
+from gossipchat.cluster.member.data_dir import lock_data_dir, read_identity
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.state_files import (
+    lost_team_advice,
+    read_file,
+    refuse_newer_version,
+)
 
 FORMAT_VERSION = 1
 MANIFEST = "gossipchat-backup.json"

@@ -13,7 +13,6 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.chat.core import events
 from gossipchat.chat.files import events as files
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -22,52 +21,57 @@ from gossipchat.chat.model.conversation import (
     is_group,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.replication.events import BatchesErased
-from gossipchat.member.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.member.monitoring.warning_list import WarningReader
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of, find_team, team_of
-from gossipchat.node.services.alerts.interruptions import Interruptions
-from gossipchat.node.services.alerts.push import PushSubscriptions
-from gossipchat.node.services.alerts.warning_notifications import WarningNotifications
-from gossipchat.node.services.alerts.webhooks import Webhooks
-from gossipchat.node.services.attachments.file_links import FileLinks
-from gossipchat.node.services.attachments.file_service import (
+from gossipchat.chat.node.machines import chat_of, find_team, team_of
+from gossipchat.chat.node.services.alerts.interruptions import Interruptions
+from gossipchat.chat.node.services.alerts.push import PushSubscriptions
+from gossipchat.chat.node.services.alerts.warning_notifications import (
+    WarningNotifications,
+)
+from gossipchat.chat.node.services.alerts.webhooks import Webhooks
+from gossipchat.chat.node.services.attachments.file_links import FileLinks
+from gossipchat.chat.node.services.attachments.file_service import (
     FileService,
     new_file_thread,
 )
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversations import (
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.durable_log.revocation_feed import (
+    StoredRevocationFeed,
+)
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversations import (
     ConversationList,
     RefreshScheduler,
 )
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.outages import OutageLog
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.people.accounts import RECORD_USE_INTERVAL, Accounts
-from gossipchat.node.services.people.choices import Target, newcomer_choices
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.preferences import PreferenceFiles
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.node.services.people.shared_preferences import SharedPreferences
-from gossipchat.node.services.team.added_devices import AddedDevices
-from gossipchat.node.services.team.enrollment import Enrollment
-from gossipchat.node.services.team.host import Host, session_creators
-from gossipchat.node.services.team.host_requests import HostRequests
-from gossipchat.node.services.team.hosting import Hosting
-from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.node.services.team.servers import Servers
-from gossipchat.node.services.team.team_admin import TeamAdmin
-from gossipchat.node.web_access import WebAccess
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.reading.read_sets import forget_person
-from gossipchat.team.person import PersonChanged, PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.outages import OutageLog
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.people.accounts import RECORD_USE_INTERVAL, Accounts
+from gossipchat.chat.node.services.people.choices import Target, newcomer_choices
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.preferences import PreferenceFiles
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.node.services.people.shared_preferences import SharedPreferences
+from gossipchat.chat.node.services.team.added_devices import AddedDevices
+from gossipchat.chat.node.services.team.enrollment import Enrollment
+from gossipchat.chat.node.services.team.host import Host, session_creators
+from gossipchat.chat.node.services.team.host_requests import HostRequests
+from gossipchat.chat.node.services.team.hosting import Hosting
+from gossipchat.chat.node.services.team.invites import InviteManager
+from gossipchat.chat.node.services.team.servers import Servers
+from gossipchat.chat.node.services.team.team_admin import TeamAdmin
+from gossipchat.chat.node.web_access import WebAccess
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.reading.read_sets import forget_person
+from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.cluster.member.monitoring.warning_list import WarningReader
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.replication.events import BatchesErased
 
 T = TypeVar("T")
 

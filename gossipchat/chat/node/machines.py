@@ -9,16 +9,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, get_args
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.effects import LeaveRequest, Rename, Started
-from gossipchat.gossip.membership.events import Member
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire import datagrams
-from gossipchat.member.peer import Part, Peer, without_wall_time
+from gossipchat.cluster.effects import LeaveRequest, Rename, Started
+from gossipchat.cluster.member.peer import Part, Peer, without_wall_time
+from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire import datagrams
 
 if TYPE_CHECKING:
     from gossipchat.chat.files.machine import FileTransfers
-    from gossipchat.chat.machine import Chat
-    from gossipchat.team.sync.machine import TeamMachine
+    from gossipchat.chat.protocol.machine import Chat
+    from gossipchat.chat.team.sync.machine import TeamMachine
 
 CHAT = "chat"
 FILES = "files"

@@ -19,19 +19,19 @@ from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.status import TeamStatus
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.driver import Driver
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.transport import Transport
-from gossipchat.node.datadir import team_files
-from gossipchat.node.team_peer import TeamPeer
-from gossipchat.team.admission.events import BeaconReceived, DialSeed, TrustLink
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.sync import events
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.chat.node.datadir import team_files
+from gossipchat.chat.node.team_peer import TeamPeer
+from gossipchat.chat.team.admission.events import BeaconReceived, DialSeed, TrustLink
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.sync import events
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.wire.keyring import KeyRing
 
 log = Logger()
 

@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, get_args
 
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import Moment, Notify
-from gossipchat.gossip.membership.events import SendPacket
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.replication.events import FrameReceived
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.wire.frames import AdmissionFrame, InviteFrame, TeamFrame
-from gossipchat.member.peer import (
+from gossipchat.chat.node.machines import CHAT, FILES, TEAM
+from gossipchat.chat.team.admission import events as admission
+from gossipchat.chat.team.admission.machine import EvidenceOffer, LinkAdmission
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.sync import events as team_events
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import Moment, Notify
+from gossipchat.cluster.member.peer import (
     MEMBERSHIP,
     REPLICATION,
     ROUTING,
@@ -30,12 +30,12 @@ from gossipchat.member.peer import (
     Peer,
     without_wall_time,
 )
-from gossipchat.node.machines import CHAT, FILES, TEAM
-from gossipchat.team.admission import events as admission
-from gossipchat.team.admission.machine import EvidenceOffer, LinkAdmission
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.sync import events as team_events
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.cluster.membership.events import SendPacket
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.replication.events import FrameReceived
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.wire.frames import AdmissionFrame, InviteFrame, TeamFrame
 
 ADMISSION = "admission"
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from gossipchat.base.errors import ConfigError
 from gossipchat.base.stability import Stable
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
-from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS
+from gossipchat.cluster.log.feed import REGISTER_ENTRIES, REGISTERS
 
 
 @dataclass(frozen=True)

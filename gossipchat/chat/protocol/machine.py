@@ -24,28 +24,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events
-from gossipchat.chat.core.deletions import blank_erased, erasable_devices
-from gossipchat.chat.core.encryption import NodeCipher
-from gossipchat.chat.core.events import Deliver, Effect, Persist, StoredBatch
-from gossipchat.chat.core.local_devices import LocalDevice
-from gossipchat.chat.core.shared_items import read_room_keys
-from gossipchat.chat.core.state import ChatState, ChatTimer, LogView
-from gossipchat.chat.delivery import incoming
-from gossipchat.chat.delivery.copies import Copies
-from gossipchat.chat.delivery.judging import Judging
-from gossipchat.chat.delivery.moderation import Moderation
-from gossipchat.chat.delivery.news import NewsDelivery
-from gossipchat.chat.delivery.outgoing import LocalFeed
-from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
-from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
-from gossipchat.chat.delivery.typing_hints import TypingHints
-from gossipchat.chat.devices.discarding import Discarding
-from gossipchat.chat.devices.erasing import Erasing
-from gossipchat.chat.devices.linked import LinkedDevices
 from gossipchat.chat.model.authority import is_shown_on_arrival
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import (
@@ -57,28 +36,49 @@ from gossipchat.chat.model.entries import (
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.model.rules import Rules
-from gossipchat.chat.presence.names import Names
-from gossipchat.chat.presence.tracker import PresenceTable
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.chat.private_rooms.room_actions import RoomActions
-from gossipchat.chat.private_rooms.room_sharing import RoomSharing
-from gossipchat.chat.private_rooms.room_signer import RoomSigner
-from gossipchat.chat.private_rooms.room_upkeep import RoomUpkeep
-from gossipchat.chat.private_rooms.sender_keys import SenderKeys
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import Moment, Notify, RequestRejected
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author, Segment, is_permanent
-from gossipchat.gossip.membership.events import NameChanged
-from gossipchat.gossip.membership.member_list import MemberList, MembersChanged
-from gossipchat.gossip.wire.datagrams import DatagramMessage, TypingDatagram
-from gossipchat.team.encryption_keys import Seal, SignedEncryptionKey, seal
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.person import PersonChanged, PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.deletions import blank_erased, erasable_devices
+from gossipchat.chat.protocol.core.encryption import NodeCipher
+from gossipchat.chat.protocol.core.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.protocol.core.local_devices import LocalDevice
+from gossipchat.chat.protocol.core.shared_items import read_room_keys
+from gossipchat.chat.protocol.core.state import ChatState, ChatTimer, LogView
+from gossipchat.chat.protocol.delivery import incoming
+from gossipchat.chat.protocol.delivery.copies import Copies
+from gossipchat.chat.protocol.delivery.judging import Judging
+from gossipchat.chat.protocol.delivery.moderation import Moderation
+from gossipchat.chat.protocol.delivery.news import NewsDelivery
+from gossipchat.chat.protocol.delivery.outgoing import LocalFeed
+from gossipchat.chat.protocol.delivery.receipts import MAX_TALLIES, Receipts
+from gossipchat.chat.protocol.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
+from gossipchat.chat.protocol.delivery.typing_hints import TypingHints
+from gossipchat.chat.protocol.devices.discarding import Discarding
+from gossipchat.chat.protocol.devices.erasing import Erasing
+from gossipchat.chat.protocol.devices.linked import LinkedDevices
+from gossipchat.chat.protocol.presence.names import Names
+from gossipchat.chat.protocol.presence.tracker import PresenceTable
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.protocol.private_rooms.room_actions import RoomActions
+from gossipchat.chat.protocol.private_rooms.room_sharing import RoomSharing
+from gossipchat.chat.protocol.private_rooms.room_signer import RoomSigner
+from gossipchat.chat.protocol.private_rooms.room_upkeep import RoomUpkeep
+from gossipchat.chat.protocol.private_rooms.sender_keys import SenderKeys
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.encryption_keys import Seal, SignedEncryptionKey, seal
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import Moment, Notify, RequestRejected
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author, Segment, is_permanent
+from gossipchat.cluster.membership.events import NameChanged
+from gossipchat.cluster.membership.member_list import MemberList, MembersChanged
+from gossipchat.cluster.wire.datagrams import DatagramMessage, TypingDatagram
 
 UNTRACKED_KINDS = (
     EntryKind.INTRODUCTION,

@@ -1,7 +1,7 @@
 """
 Move stored entries between the branches of a forked feed.
 
-Replication decides where entries belong (``gossipchat.gossip.replication.forks``).
+Replication decides where entries belong (``gossipchat.cluster.replication.forks``).
 Storage follows later, in its own thread, so retention may have deleted some of the
 entries in the meantime. All functions must be called inside a transaction.
 """
@@ -10,11 +10,11 @@ import sqlite3
 from typing import NamedTuple
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.storage.engine.database import fetch_value
-from gossipchat.storage.reading.read_sets import FORGET_SKIPPABLE
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.reading.read_sets import FORGET_SKIPPABLE
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.feed import Segment
 
 BATCHES_PER_STATEMENT = 64
 """Number of batches that one statement moves. SQLite keeps a copy of each page that a

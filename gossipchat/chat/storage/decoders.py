@@ -8,10 +8,6 @@ a segmentation fault (seen with msgspec 0.22).
 
 from msgspec import msgpack
 
-from gossipchat.chat.core.encryption import Envelope, RoomKey
-from gossipchat.chat.core.events import RoomsChecked
-from gossipchat.chat.core.room_roster import RoomChange, RoomTerms
-from gossipchat.chat.core.shared_items import ReadPage, SharedItem, SharedRoomKeys
 from gossipchat.chat.model.attachments import FileRecord
 from gossipchat.chat.model.bodies import LaterBody
 from gossipchat.chat.model.entries import (
@@ -24,10 +20,18 @@ from gossipchat.chat.model.entries import (
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import Profile
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.gossip.log.feed import FeedEnd
-from gossipchat.storage.reading.outages import Absence, ContactState
-from gossipchat.storage.reading.read_sets import Skippable
-from gossipchat.team.identity.statements import NameStatement
+from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
+from gossipchat.chat.protocol.core.events import RoomsChecked
+from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomTerms
+from gossipchat.chat.protocol.core.shared_items import (
+    ReadPage,
+    SharedItem,
+    SharedRoomKeys,
+)
+from gossipchat.chat.storage.reading.outages import Absence, ContactState
+from gossipchat.chat.storage.reading.read_sets import Skippable
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.cluster.log.feed import FeedEnd
 
 DECODED_TYPES = (
     Absence,

@@ -5,8 +5,8 @@ The devices of a local person share these items in encrypted log entries, called
 *handovers*, so that each device can read the person's direct messages. This module also
 finds the messages for which another device still needs the key.
 
-``gossipchat.chat.devices.handovers`` decides what to share and when. The functions that
-write must be called inside a transaction.
+``gossipchat.chat.protocol.devices.handovers`` decides what to share and when. The
+functions that write must be called inside a transaction.
 """
 
 import json
@@ -18,14 +18,16 @@ from hashlib import sha256
 from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.encryption import Envelope
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core.encryption import Envelope
+from gossipchat.chat.protocol.core.events import (
     FindUnsharedKeys,
     OpenMessages,
     StoredBatch,
     UnsharedKeysFound,
 )
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.protocol.core.shared_items import (
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
     HeldItem,
@@ -36,10 +38,7 @@ from gossipchat.chat.core.shared_items import (
     message_key_name,
     page_in,
 )
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     get_mark,
     pack_devices,
@@ -47,9 +46,10 @@ from gossipchat.storage.engine.database import (
     to_signed,
     unpack_devices,
 )
-from gossipchat.storage.log.feeds import read_batch
-from gossipchat.storage.reading.read_sets import merge_page
-from gossipchat.team.person import AccountId
+from gossipchat.chat.storage.log.feeds import read_batch
+from gossipchat.chat.storage.reading.read_sets import merge_page
+from gossipchat.chat.team.person import AccountId
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
 
 MAX_SCANNED_ROWS = 50_000
 """Maximum range of arrival numbers that is scanned in one step of the search for direct

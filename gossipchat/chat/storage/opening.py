@@ -12,15 +12,15 @@ from gossipchat.base.system.database_errors import corruption_error, to_storage_
 from gossipchat.base.system.files import path_exists
 from gossipchat.base.system.wal_index import has_lost_commits
 from gossipchat.base.types import AuthorKey
-from gossipchat.storage import repair, startup
-from gossipchat.storage.engine import database
-from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark
-from gossipchat.storage.log import local_feed
-from gossipchat.storage.messages import search
-from gossipchat.storage.repair import Loss
-from gossipchat.storage.startup import StoredState
-from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.storage import repair, startup
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.engine.database import fetch_value, get_mark, set_mark
+from gossipchat.chat.storage.log import local_feed
+from gossipchat.chat.storage.messages import search
+from gossipchat.chat.storage.repair import Loss
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
+from gossipchat.chat.storage.writing.tables import LogTables
 
 
 class OpenedDatabase(NamedTuple):

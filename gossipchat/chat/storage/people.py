@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable
 
 from msgspec import DecodeError, msgpack
 
-from gossipchat.team.identity.statements import PersistPeople, PersonRecord
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.statements import PersistPeople, PersonRecord
+from gossipchat.chat.team.person import PersonId
 
 _DECODER = msgpack.Decoder(PersonRecord)
 

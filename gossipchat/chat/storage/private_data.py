@@ -2,21 +2,25 @@
 Delete the keys and the plaintext that the node had only for a hosted device.
 
 The batches stay, so the messages can be decrypted again if their person returns. See
-``gossipchat.chat.devices.erasing``. All functions must be called inside a transaction.
+``gossipchat.chat.protocol.devices.erasing``. All functions must be called inside a
+transaction.
 """
 
 import json
 import sqlite3
 
-from gossipchat.chat.core.events import ErasePrivateData
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,
 )
 from gossipchat.chat.model.conversation_info import ConversationKind
-from gossipchat.storage.handovers import scan_marks
-from gossipchat.storage.messages.rows import conversation_from_id, try_decode_message
+from gossipchat.chat.protocol.core.events import ErasePrivateData
+from gossipchat.chat.storage.handovers import scan_marks
+from gossipchat.chat.storage.messages.rows import (
+    conversation_from_id,
+    try_decode_message,
+)
 
 MAX_ROWS_PER_STEP = 256
 

@@ -28,9 +28,8 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.database_errors import corruption_error
 from gossipchat.base.system.files import move_file, path_exists
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import RECORD_KINDS, RoomRecord
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import RECORD_KINDS, RoomRecord
+from gossipchat.chat.storage.engine.database import (
     FILE_SUFFIXES,
     connect,
     create,
@@ -40,12 +39,18 @@ from gossipchat.storage.engine.database import (
     set_mark,
     stat_file,
 )
-from gossipchat.storage.messages.actions import ACTION_COLUMNS
-from gossipchat.storage.messages.erasure import read_deletions, write_deletions
-from gossipchat.storage.messages.rows import try_decode_message
-from gossipchat.storage.private_rooms.room_records import read_room_records
-from gossipchat.storage.writing.bookkeeping import Row
-from gossipchat.storage.writing.facts import FACT_KINDS, Fact, read_facts, write_fact
+from gossipchat.chat.storage.messages.actions import ACTION_COLUMNS
+from gossipchat.chat.storage.messages.erasure import read_deletions, write_deletions
+from gossipchat.chat.storage.messages.rows import try_decode_message
+from gossipchat.chat.storage.private_rooms.room_records import read_room_records
+from gossipchat.chat.storage.writing.bookkeeping import Row
+from gossipchat.chat.storage.writing.facts import (
+    FACT_KINDS,
+    Fact,
+    read_facts,
+    write_fact,
+)
+from gossipchat.cluster.log.batch import Batch
 
 SALVAGE_STEP_BYTES = 32 * 1024
 """Size of the batches in one step, whose signatures take milliseconds to check."""

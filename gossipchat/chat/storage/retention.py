@@ -23,20 +23,20 @@ from typing import Literal, NamedTuple
 from msgspec import Struct, field
 
 from gossipchat.base.types import FeedId
-from gossipchat.chat.core.events import News
 from gossipchat.chat.model.message import StreamPosition
-from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
-from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import News
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages import search
-from gossipchat.storage.messages.news import NewsTables
-from gossipchat.storage.retention_clock import RetentionClock
+from gossipchat.chat.storage.messages import search
+from gossipchat.chat.storage.messages.news import NewsTables
+from gossipchat.chat.storage.retention_clock import RetentionClock
+from gossipchat.cluster.effects import ExpiredEntries
+from gossipchat.cluster.log.feed import PERMANENT_EPOCHS
+from gossipchat.cluster.replication.events import FloorRaised
 
 MAX_DELETIONS_PER_STEP = 256
 """Maximum number of batches that are deleted in one transaction."""

@@ -2,8 +2,8 @@
 
 import sqlite3
 
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.engine.database import get_mark, set_mark
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.engine.database import get_mark, set_mark
 
 MAX_STEP_FRACTION = 1 / 10
 """The part of ``max_age`` that one jump of the wall clock can count for."""

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.entries import revoked_in
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
-from gossipchat.storage.engine.database import to_signed
-from gossipchat.storage.log.feeds import read_batches_by
+from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.log.feeds import read_batches_by
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import PERMANENT_EPOCHS
 
 
 def write_revocations(database: sqlite3.Connection, batch: Batch) -> None:

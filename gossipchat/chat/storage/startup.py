@@ -9,41 +9,48 @@ from pathlib import Path
 from msgspec import field
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.chat.core.events import MAX_ROOM_NAMES, RememberRoom, StoredChat
-from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.gossip.log.feed import Feed, FeedEnd
-from gossipchat.gossip.membership.events import PersistCounter, PersistMember
-from gossipchat.gossip.membership.remembered import worth_remembering
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import (
+    MAX_ROOM_NAMES,
+    RememberRoom,
+    StoredChat,
+)
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     stat_file,
 )
-from gossipchat.storage.handovers import read_shared_items
-from gossipchat.storage.log.feeds import read_feeds
-from gossipchat.storage.log.local_feed import read_local_end
-from gossipchat.storage.messages.actions import has_due_actions
-from gossipchat.storage.messages.broadcasts import BroadcastTable, is_fetching_history
-from gossipchat.storage.messages.discarding import read_restricted_devices
-from gossipchat.storage.messages.held_replies import has_held_replies
-from gossipchat.storage.messages.news_queue import (
+from gossipchat.chat.storage.handovers import read_shared_items
+from gossipchat.chat.storage.log.feeds import read_feeds
+from gossipchat.chat.storage.log.local_feed import read_local_end
+from gossipchat.chat.storage.messages.actions import has_due_actions
+from gossipchat.chat.storage.messages.broadcasts import (
+    BroadcastTable,
+    is_fetching_history,
+)
+from gossipchat.chat.storage.messages.discarding import read_restricted_devices
+from gossipchat.chat.storage.messages.held_replies import has_held_replies
+from gossipchat.chat.storage.messages.news_queue import (
     has_waiting_news,
     read_history_ends,
     read_learned_floors,
 )
-from gossipchat.storage.people import read_people
-from gossipchat.storage.private_rooms.room_keys import has_due_messages
-from gossipchat.storage.private_rooms.room_records import (
+from gossipchat.chat.storage.people import read_people
+from gossipchat.chat.storage.private_rooms.room_keys import has_due_messages
+from gossipchat.chat.storage.private_rooms.room_records import (
     RoomRecords,
     has_unchecked_rooms,
     read_rooms_checked,
     read_summaries,
 )
-from gossipchat.storage.reading.outages import ContactState, read_contact_state
-from gossipchat.storage.writing.batch_writer import read_order_key
-from gossipchat.storage.writing.facts import read_facts
-from gossipchat.storage.writing.message_writer import has_due_withheld
+from gossipchat.chat.storage.reading.outages import ContactState, read_contact_state
+from gossipchat.chat.storage.writing.batch_writer import read_order_key
+from gossipchat.chat.storage.writing.facts import read_facts
+from gossipchat.chat.storage.writing.message_writer import has_due_withheld
+from gossipchat.cluster.effects import ExpiredEntries
+from gossipchat.cluster.log.feed import Feed, FeedEnd
+from gossipchat.cluster.membership.events import PersistCounter, PersistMember
+from gossipchat.cluster.membership.remembered import worth_remembering
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
 """The least number of arrival numbers that a restored database skips, in case the clock

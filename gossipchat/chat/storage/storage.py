@@ -39,37 +39,37 @@ from gossipchat.base.system.database_errors import (
     to_storage_error,
 )
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core import events
-from gossipchat.gossip.effects import Rename
-from gossipchat.storage import repair, revocations, startup
-from gossipchat.storage.decoders import prepare_decoding
-from gossipchat.storage.engine import database, reserve
-from gossipchat.storage.engine.database import set_mark
-from gossipchat.storage.log import local_feed
-from gossipchat.storage.messages.originals import Keys
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.search import INDEX_STEP
-from gossipchat.storage.opening import OpenedDatabase, open_or_replace
-from gossipchat.storage.private_rooms.room_records import RoomRecords
-from gossipchat.storage.startup import StoredState
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
-from gossipchat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
-from gossipchat.storage.writing.facts import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.storage import repair, revocations, startup
+from gossipchat.chat.storage.decoders import prepare_decoding
+from gossipchat.chat.storage.engine import database, reserve
+from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.log import local_feed
+from gossipchat.chat.storage.messages.originals import Keys
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.search import INDEX_STEP
+from gossipchat.chat.storage.opening import OpenedDatabase, open_or_replace
+from gossipchat.chat.storage.private_rooms.room_records import RoomRecords
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.chat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
+from gossipchat.chat.storage.writing.facts import (
     MAX_MEMBER_BYTES,
     Fact,
     trim_members,
     write_fact,
 )
-from gossipchat.storage.writing.maintenance import Indexer, Scrubber, Trimmer
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.storage.writing.transactions import (
+from gossipchat.chat.storage.writing.maintenance import Indexer, Scrubber, Trimmer
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.transactions import (
     Callback,
     StorageJob,
     Transactions,
     ignore_result,
 )
-from gossipchat.storage.writing.wal import WriteAheadLog
+from gossipchat.chat.storage.writing.wal import WriteAheadLog
+from gossipchat.cluster.effects import Rename
 
 T = TypeVar("T")
 

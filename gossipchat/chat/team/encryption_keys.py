@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import (
 from msgspec import Meta, Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.batch import is_valid_signature
+from gossipchat.cluster.log.batch import is_valid_signature
 
 SEAL_OVERHEAD_BYTES = 48
 """The bytes that ``seal`` adds: the encapsulated key and the authentication tag."""

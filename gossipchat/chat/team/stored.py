@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 
 class StoredTeam(Struct, frozen=True, kw_only=True):

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from gossipchat.api import schema
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.client.formatting.text import escape_controls, format_table, format_time
-from gossipchat.team.person import PersonKind
 
 LOCK = "🔒"
 """The symbol that marks a private room."""

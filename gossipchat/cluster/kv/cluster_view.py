@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.replication.machine import Replication
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.replication.machine import Replication
 
 
 class MemberListView:

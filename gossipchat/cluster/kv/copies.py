@@ -20,11 +20,11 @@ from operator import xor
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.doubts import is_doubt
-from gossipchat.gossip.kv.fetching import unpack_hashes
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.wire.frames import MAX_COPIES, StoreCopy, Summary
+from gossipchat.cluster.kv.doubts import is_doubt
+from gossipchat.cluster.kv.fetching import unpack_hashes
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.wire.frames import MAX_COPIES, StoreCopy, Summary
 
 
 class KnownCopies:

@@ -14,9 +14,9 @@ from math import inf
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.datagrams import LatestWrite, SendDatagram
-from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.datagrams import LatestWrite, SendDatagram
+from gossipchat.cluster.wire.frames import FOREVER, Row
 
 REPORT_INTERVAL = 15.0
 """Seconds between the rounds in which a member reports its latest write."""

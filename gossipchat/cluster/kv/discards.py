@@ -9,10 +9,10 @@ from collections.abc import Collection
 from enum import Enum, auto
 from math import inf
 
-from gossipchat.gossip.kv.config import HARD_LIMIT_FACTOR
-from gossipchat.gossip.kv.neighbor import KvNeighbor
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import Row
+from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR
+from gossipchat.cluster.kv.neighbor import KvNeighbor
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import Row
 
 CLOCK_TOLERANCE_MS = 1000
 """A row that was purged less early than this is not fetched again. Our estimates of the

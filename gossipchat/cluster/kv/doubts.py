@@ -15,12 +15,12 @@ from functools import reduce
 from operator import xor
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
-from gossipchat.gossip.membership.member_list import ListedMember, MemberList
-from gossipchat.gossip.wire.frames import FOREVER, StoreCopy, Summary
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
+from gossipchat.cluster.membership.member_list import ListedMember, MemberList
+from gossipchat.cluster.wire.frames import FOREVER, StoreCopy, Summary
 
 DOUBT_ORDER_KEY = MAX_ORDER_KEY - 1
 """Marks a ``StoreCopy`` as a doubt. Its ``hash`` is the ``Grounds`` that settles it,

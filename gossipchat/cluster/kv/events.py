@@ -5,10 +5,10 @@ from collections.abc import Hashable
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.gossip.wire.frames import KeyValueFrame, Row
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.datagrams import DatagramMessage, SendDatagram
+from gossipchat.cluster.wire.frames import KeyValueFrame, Row
 
 
 class Marks(Struct, frozen=True, kw_only=True):

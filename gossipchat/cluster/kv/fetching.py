@@ -17,9 +17,9 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from gossipchat.gossip.kv.neighbor import KvNeighbor
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.kv.neighbor import KvNeighbor
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import (
     MAX_BUCKETS_PER_REQUEST,
     MAX_FINGERPRINTS_PER_BUCKET,
     ROW_BUCKETS,

@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right, insort
 from heapq import heapify, heappop, heappush
 from operator import attrgetter
 
-from gossipchat.gossip.wire.frames import FOREVER, MAX_KEY_BYTES, Row
+from gossipchat.cluster.wire.frames import FOREVER, MAX_KEY_BYTES, Row
 
 MAX_KEYS_PER_STEP = 1024
 """Number of keys that an index hands out at once. They take milliseconds to handle."""

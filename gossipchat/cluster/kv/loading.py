@@ -17,13 +17,13 @@ from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.copies import KnownCopies
-from gossipchat.gossip.kv.doubts import Backing, is_doubt
-from gossipchat.gossip.kv.fetching import LoadReport
-from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT, KvNeighbor
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.wire.frames import StoreCopy, Summary
+from gossipchat.cluster.kv.copies import KnownCopies
+from gossipchat.cluster.kv.doubts import Backing, is_doubt
+from gossipchat.cluster.kv.fetching import LoadReport
+from gossipchat.cluster.kv.neighbor import STALL_TIMEOUT, KvNeighbor
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.wire.frames import StoreCopy, Summary
 
 LINKING_TIME = 1.0
 """Seconds after its first link for which a member waits for further links, although a

@@ -23,26 +23,26 @@ from math import inf
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import format_duration, format_size
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import Count, Moment, SendOverLinks
-from gossipchat.gossip.kv import events, fetching
-from gossipchat.gossip.kv.config import TOTAL_LIMIT_FACTOR, KvConfig
-from gossipchat.gossip.kv.delivery import StuckCheck, Unconfirmed
-from gossipchat.gossip.kv.discards import Discards
-from gossipchat.gossip.kv.events import Effect, Event, Marks, SavedRows
-from gossipchat.gossip.kv.loading import ClusterView, Loading, LoadState
-from gossipchat.gossip.kv.neighbor import KvNeighbor, RowsReceipt
-from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES
-from gossipchat.gossip.kv.owners import Leases, follow_runs
-from gossipchat.gossip.kv.pacing import WritePacer
-from gossipchat.gossip.kv.rows import ROW_OVERHEAD, merge, new_row, size_of, supersede
-from gossipchat.gossip.kv.saving import Saving
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.log.clock import OrderClock
-from gossipchat.gossip.log.entry import clamp_wall_ms
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.datagrams import DatagramMessage, LatestWrite
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import Count, Moment, SendOverLinks
+from gossipchat.cluster.kv import events, fetching
+from gossipchat.cluster.kv.config import TOTAL_LIMIT_FACTOR, KvConfig
+from gossipchat.cluster.kv.delivery import StuckCheck, Unconfirmed
+from gossipchat.cluster.kv.discards import Discards
+from gossipchat.cluster.kv.events import Effect, Event, Marks, SavedRows
+from gossipchat.cluster.kv.loading import ClusterView, Loading, LoadState
+from gossipchat.cluster.kv.neighbor import KvNeighbor, RowsReceipt
+from gossipchat.cluster.kv.outbox import MAX_QUEUED_CHANGES
+from gossipchat.cluster.kv.owners import Leases, follow_runs
+from gossipchat.cluster.kv.pacing import WritePacer
+from gossipchat.cluster.kv.rows import ROW_OVERHEAD, merge, new_row, size_of, supersede
+from gossipchat.cluster.kv.saving import Saving
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.log.clock import OrderClock
+from gossipchat.cluster.log.entry import clamp_wall_ms
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.datagrams import DatagramMessage, LatestWrite
+from gossipchat.cluster.wire.frames import (
     FOREVER,
     KeyValueFrame,
     Row,

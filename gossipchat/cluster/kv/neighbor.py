@@ -6,10 +6,10 @@ from math import inf
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.delivery import Unconfirmed
-from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES, RowOutbox
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import Row, Rows, RowsAck, RowsKind, Summary
+from gossipchat.cluster.kv.delivery import Unconfirmed
+from gossipchat.cluster.kv.outbox import MAX_QUEUED_CHANGES, RowOutbox
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import Row, Rows, RowsAck, RowsKind, Summary
 
 STALL_TIMEOUT = 5.0
 """Seconds without a response after which a neighbor no longer holds up the others."""

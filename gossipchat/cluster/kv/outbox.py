@@ -17,9 +17,9 @@ from math import inf
 from typing import NamedTuple
 
 from gossipchat.base.memory import KIB, MIB
-from gossipchat.gossip.kv.rows import ROW_OVERHEAD, size_of
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.kv.rows import ROW_OVERHEAD, size_of
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import (
     MAX_ROWS_PER_FRAME,
     Row,
     Rows,

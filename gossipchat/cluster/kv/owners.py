@@ -11,22 +11,22 @@ it never beats a later write.
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.kv.indexes import Deadlines
-from gossipchat.gossip.kv.rows import LEASE_MS, merge
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.kv.indexes import Deadlines
+from gossipchat.cluster.kv.rows import LEASE_MS, merge
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.membership.events import (
     LeaveIntentChanged,
     Member,
     MemberChanged,
     MemberForgotten,
 )
-from gossipchat.gossip.membership.identity import RUN_TAG, run_of
-from gossipchat.gossip.membership.member_list import (
+from gossipchat.cluster.membership.identity import RUN_TAG, run_of
+from gossipchat.cluster.membership.member_list import (
     ListedMember,
     MemberList,
     MembersChanged,
 )
-from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.cluster.wire.frames import FOREVER, Row
 
 EXTENSION_LEAD_MS = LEASE_MS // 2
 """How long before its end a lease is extended. This covers a reader whose clock is 15

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import text_size
-from gossipchat.gossip.kv.events import WriteRequest
-from gossipchat.gossip.wire.frames import FOREVER, MAX_KEY_BYTES, MAX_VALUE_BYTES, Row
+from gossipchat.cluster.kv.events import WriteRequest
+from gossipchat.cluster.wire.frames import FOREVER, MAX_KEY_BYTES, MAX_VALUE_BYTES, Row
 
 ROW_OVERHEAD = 700
 """Bytes that each row counts in addition to its contents, for its objects and its

@@ -11,10 +11,10 @@ from math import inf
 
 from msgspec import Struct, field
 
-from gossipchat.gossip.kv.events import Marks, SaveRows
-from gossipchat.gossip.kv.rows import merge, size_of
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import Row
+from gossipchat.cluster.kv.events import Marks, SaveRows
+from gossipchat.cluster.kv.rows import merge, size_of
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import Row
 
 RETRY_DELAY = 2.0
 """Seconds after a failure before the rows are saved again, unless a program writes."""

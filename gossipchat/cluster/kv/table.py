@@ -11,9 +11,9 @@ from zlib import crc32
 
 import msgspec
 
-from gossipchat.gossip.kv.indexes import Deadlines, OwnedKeys, SortedRows
-from gossipchat.gossip.kv.rows import size_of
-from gossipchat.gossip.wire.frames import FOREVER, ROW_BUCKETS, ROW_HASH_BYTES, Row
+from gossipchat.cluster.kv.indexes import Deadlines, OwnedKeys, SortedRows
+from gossipchat.cluster.kv.rows import size_of
+from gossipchat.cluster.wire.frames import FOREVER, ROW_BUCKETS, ROW_HASH_BYTES, Row
 
 
 class Table:

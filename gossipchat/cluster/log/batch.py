@@ -26,7 +26,7 @@ from nacl.exceptions import BadSignatureError
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId
-from gossipchat.gossip.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry, content_hash
+from gossipchat.cluster.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry, content_hash
 
 VERSION = 3
 MAX_BATCH_ENTRIES = 256

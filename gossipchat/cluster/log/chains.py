@@ -15,9 +15,9 @@ from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.gossip.log.feed import REGISTERS, Feed, Root
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.log.tips import CutoffTip as CutoffTip
+from gossipchat.cluster.log.feed import REGISTERS, Feed, Root
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.log.tips import CutoffTip as CutoffTip
 
 ValidRanges = Mapping[int, Ranges]
 """The sequence numbers of a removed device's entries that are still valid, by the epoch

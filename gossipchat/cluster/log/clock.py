@@ -12,7 +12,7 @@ The *displayed time* is the sender's wall time, unless that is implausible.
 
 from collections.abc import Iterable
 
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 
 COUNTER_BITS = 16
 """A key advances by 2**16 in a millisecond, which leaves room for many entries."""

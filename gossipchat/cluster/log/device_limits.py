@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Set
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import CutoffTip
+from gossipchat.cluster.log.chains import CutoffTip
 
 Cutoff = frozenset[CutoffTip]
 """The tips that one removal lists for a device."""

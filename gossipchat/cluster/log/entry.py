@@ -104,7 +104,9 @@ class Entry(Struct, frozen=True):
     """
 
     order_key: int
-    """The order key, an unsigned 64-bit number. See ``gossipchat.gossip.log.clock``."""
+    """
+    The order key, an unsigned 64-bit number. See ``gossipchat.cluster.log.clock``.
+    """
     wall_ms: int
     """The author's wall time, in milliseconds since the Unix epoch."""
     kind: str

@@ -39,9 +39,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.gossip.log.batch import Batch, sign_batch
-from gossipchat.gossip.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
+from gossipchat.cluster.log.batch import Batch, sign_batch
+from gossipchat.cluster.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges
 
 MAX_SEGMENTS = 1024
 """Number of separate ranges of entries in a feed at which a node stops accepting

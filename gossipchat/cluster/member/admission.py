@@ -14,18 +14,18 @@ from math import inf
 
 from gossipchat.base.system.data_files import HOMES_FILE, IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.identity import OPEN_TAG, verified_key
-from gossipchat.gossip.membership.member_list import MemberList, MembersChanged
-from gossipchat.gossip.wire.memberlist import BUSY, NodeState
-from gossipchat.member.config.settings import NodeSettings, is_loopback
-from gossipchat.member.net.addresses import own_hosts
-from gossipchat.member.net.homes import Homes
-from gossipchat.member.net.local_users import LocalUsers
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.net.trust import NEWCOMER_PHRASE
-from gossipchat.member.seeds import Seeds
-from gossipchat.member.state_files import StateFiles, write_file
+from gossipchat.cluster.member.config.settings import NodeSettings, is_loopback
+from gossipchat.cluster.member.net.addresses import own_hosts
+from gossipchat.cluster.member.net.homes import Homes
+from gossipchat.cluster.member.net.local_users import LocalUsers
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.net.trust import NEWCOMER_PHRASE
+from gossipchat.cluster.member.seeds import Seeds
+from gossipchat.cluster.member.state_files import StateFiles, write_file
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.identity import OPEN_TAG, verified_key
+from gossipchat.cluster.membership.member_list import MemberList, MembersChanged
+from gossipchat.cluster.wire.memberlist import BUSY, NodeState
 
 CALL_BACK_INTERVAL = 0.5
 """Minimum seconds between the joins that datagrams cause. One answer is enough."""

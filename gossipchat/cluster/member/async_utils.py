@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
 
 log = Logger()
 

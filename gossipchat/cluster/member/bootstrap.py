@@ -8,20 +8,20 @@ import socket
 from random import Random
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership import identity
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.requests.machine import Requests
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Peer, requests_part, transfers_part
-from gossipchat.member.saved_state import MemberStorage, Remembered
-from gossipchat.member.team import TeamMembership
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Peer, requests_part, transfers_part
+from gossipchat.cluster.member.saved_state import MemberStorage, Remembered
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership import identity
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.requests.machine import Requests
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.transfers import TransferRoutes
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.wire.serf import encode_tags
 
 
 def make_peer(

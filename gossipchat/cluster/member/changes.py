@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.stability import Stable, stable_enum
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.cluster.membership.events import Member, Status
 
 
 class UserEvent(Struct, frozen=True):

@@ -38,16 +38,16 @@ from gossipchat.base.system.files import open_private, restrict_to_owner
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.text_input import read_text
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.remembered import MAX_MEMBERS, worth_remembering
-from gossipchat.gossip.wire import keyring
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.state_files import (
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.state_files import (
     StateFiles,
     read_file,
     rewrite_json_file,
     write_file,
 )
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.remembered import MAX_MEMBERS, worth_remembering
+from gossipchat.cluster.wire import keyring
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""

@@ -33,17 +33,17 @@ from gossipchat.base.errors import (
     UnfinishedRequestError,
 )
 from gossipchat.base.system.platforms import suspend_aware_clock
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import Count, HandlingFailed, Moment, Notify, StartTimer
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.events import QueryReply
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.routing.events import SendIfRoom
-from gossipchat.member.data_dir import KeyringManager
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.streams import MessageStream
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Effect, Event, Peer
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import Count, HandlingFailed, Moment, Notify, StartTimer
+from gossipchat.cluster.member.data_dir import KeyringManager
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.streams import MessageStream
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Effect, Event, Peer
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.events import QueryReply
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.routing.events import SendIfRoom
 
 log = Logger()
 

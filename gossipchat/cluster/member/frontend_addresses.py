@@ -4,7 +4,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.system.data_files import FRONTENDS_FILE
-from gossipchat.member.state_files import StateFiles
+from gossipchat.cluster.member.state_files import StateFiles
 
 
 class SavedAddresses(Struct, frozen=True, kw_only=True):

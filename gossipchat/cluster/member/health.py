@@ -19,31 +19,37 @@ from gossipchat.base.system.directories import command_for
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import say_that
-from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.diagnosis import OVERLOAD_PERIOD
-from gossipchat.gossip.membership.identity import STORAGE_TAG
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.driver import Driver
-from gossipchat.member.joining import Joining
-from gossipchat.member.key_value import WARNING_SUBJECT
-from gossipchat.member.monitoring.clocks import ClockWarnings
-from gossipchat.member.monitoring.delivery import failing_storage, stuck_messages
-from gossipchat.member.monitoring.inbound import InboundMonitor, UndecodablePackets
-from gossipchat.member.monitoring.limits import (
+from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.joining import Joining
+from gossipchat.cluster.member.key_value import WARNING_SUBJECT
+from gossipchat.cluster.member.monitoring.clocks import ClockWarnings
+from gossipchat.cluster.member.monitoring.delivery import (
+    failing_storage,
+    stuck_messages,
+)
+from gossipchat.cluster.member.monitoring.inbound import (
+    InboundMonitor,
+    UndecodablePackets,
+)
+from gossipchat.cluster.member.monitoring.limits import (
     local_network_warnings,
     memory_warnings,
     name_contributor,
 )
-from gossipchat.member.monitoring.log_events import EventLog
-from gossipchat.member.monitoring.outage_recorder import OutageRecorder
-from gossipchat.member.monitoring.warning_list import WarningChange, WarningList
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import KV, Peer
-from gossipchat.member.saved_state import MemberStorage
-from gossipchat.member.team import TeamMembership
+from gossipchat.cluster.member.monitoring.log_events import EventLog
+from gossipchat.cluster.member.monitoring.outage_recorder import OutageRecorder
+from gossipchat.cluster.member.monitoring.warning_list import WarningChange, WarningList
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import KV, Peer
+from gossipchat.cluster.member.saved_state import MemberStorage
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.diagnosis import OVERLOAD_PERIOD
+from gossipchat.cluster.membership.identity import STORAGE_TAG
+from gossipchat.cluster.membership.member_list import MembersChanged
 
 JOIN_POLL_INTERVAL = 0.02
 """Seconds between checks of whether the outcome of a join is known."""
@@ -214,7 +220,10 @@ class Health:
     async def metrics(self) -> str:
         """Return the member's metrics in Prometheus's text format."""
         # Importing prometheus_client takes about 0.1 s, and most nodes never need it.
-        from gossipchat.member.monitoring.metrics import KeyValueUsage, NodeMetrics
+        from gossipchat.cluster.member.monitoring.metrics import (
+            KeyValueUsage,
+            NodeMetrics,
+        )
 
         status = await self.status()
         state = self._peer.membership.state

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from gossipchat.base.backoff import backoff
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire.memberlist import NO_NAME
+from gossipchat.cluster.wire.memberlist import NO_NAME
 
 MIN_RETRY_DELAY = 0.5
 """Seconds before the first retry of a seed. The delay doubles with each attempt."""

@@ -11,26 +11,26 @@ from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.system.data_files import CONTACTS_FILE
 from gossipchat.base.types import Address, NodeName, split_host_port
 from gossipchat.base.warnings import NETWORK_SETUP
-from gossipchat.gossip.effects import WarningCleared, WarningRaised
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import BUSY, NO_NAME
-from gossipchat.member.admission import Admission
-from gossipchat.member.async_utils import Signal
-from gossipchat.member.config.settings import NodeSettings, is_loopback
-from gossipchat.member.driver import Driver
-from gossipchat.member.local_address import LocalAddress
-from gossipchat.member.net.addresses import is_local_address, resolve
-from gossipchat.member.net.connections import NO_ANSWER_PHRASES, team_key
-from gossipchat.member.net.discovery import Discovery
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Peer
-from gossipchat.member.resources import Resources
-from gossipchat.member.seeds import Seeds, watch_bound_address
-from gossipchat.member.state_files import StateFiles, read_file
-from gossipchat.member.team import TeamMembership
+from gossipchat.cluster.effects import WarningCleared, WarningRaised
+from gossipchat.cluster.member.admission import Admission
+from gossipchat.cluster.member.async_utils import Signal
+from gossipchat.cluster.member.config.settings import NodeSettings, is_loopback
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.local_address import LocalAddress
+from gossipchat.cluster.member.net.addresses import is_local_address, resolve
+from gossipchat.cluster.member.net.connections import NO_ANSWER_PHRASES, team_key
+from gossipchat.cluster.member.net.discovery import Discovery
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Peer
+from gossipchat.cluster.member.resources import Resources
+from gossipchat.cluster.member.seeds import Seeds, watch_bound_address
+from gossipchat.cluster.member.state_files import StateFiles, read_file
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import BUSY, NO_NAME
 
 MEMBER_LIST_WAIT = 1.0
 """Seconds that a member with a peer's member list waits for a seed to start sending its

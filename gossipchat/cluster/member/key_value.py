@@ -2,7 +2,7 @@
 Run the key-value store on a member: its file, its operations and its warnings.
 
 The library and the API are both thin layers over ``KeyValueService``. The protocol is
-in ``gossipchat.gossip.kv``.
+in ``gossipchat.cluster.kv``.
 """
 
 from __future__ import annotations
@@ -27,33 +27,33 @@ from gossipchat.base.system.data_files import KEY_VALUE_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.kv import events
-from gossipchat.gossip.kv.cluster_view import MemberListView
-from gossipchat.gossip.kv.config import HARD_LIMIT_FACTOR
-from gossipchat.gossip.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
-from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.kv.rows import check_key, check_write
-from gossipchat.gossip.membership.events import PersistCounter, Status
-from gossipchat.gossip.membership.identity import run_of
-from gossipchat.member.async_utils import Signal, Watchers, deferred
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.data_dir import KV_FILE_COUNTER
-from gossipchat.member.driver import Driver
-from gossipchat.member.joining import Joining
-from gossipchat.member.kv_watch import (
+from gossipchat.cluster.kv import events
+from gossipchat.cluster.kv.cluster_view import MemberListView
+from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR
+from gossipchat.cluster.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
+from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.kv.rows import check_key, check_write
+from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.data_dir import KV_FILE_COUNTER
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.joining import Joining
+from gossipchat.cluster.member.kv_watch import (
     KeyChange,
     StoreReader,
     describe_key,
 )
-from gossipchat.member.monitoring.warning_list import WarningList
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Peer, key_value_part
-from gossipchat.member.resources import Resources
-from gossipchat.member.saved_state import MemberStorage, Remembered
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Peer, key_value_part
+from gossipchat.cluster.member.resources import Resources
+from gossipchat.cluster.member.saved_state import MemberStorage, Remembered
+from gossipchat.cluster.membership.events import PersistCounter, Status
+from gossipchat.cluster.membership.identity import run_of
 
 if TYPE_CHECKING:
-    from gossipchat.member.kv_file import KeyValueFile
+    from gossipchat.cluster.member.kv_file import KeyValueFile
 
 log = Logger()
 
@@ -343,7 +343,7 @@ class KeyValueService(StoreReader):
 
     def _open_file(self) -> KeyValueFile:
         if self._file is None:
-            from gossipchat.member.kv_file import KeyValueFile
+            from gossipchat.cluster.member.kv_file import KeyValueFile
 
             self._file = KeyValueFile(self._member.settings.data / KEY_VALUE_FILE)
         return self._file

@@ -24,8 +24,8 @@ from gossipchat.base.system.files import (
     sync_directory,
 )
 from gossipchat.base.system.wal_index import has_lost_commits
-from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
-from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows
+from gossipchat.cluster.wire.frames import FOREVER, Row
 
 APPLICATION_ID = 0x67636B76
 """The value of ``PRAGMA application_id``, which is "gckv" in ASCII."""

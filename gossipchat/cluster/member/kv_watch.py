@@ -9,10 +9,10 @@ from queue import SimpleQueue
 from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import FOREVER, Row
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers
-from gossipchat.member.net.connections import wall_ms
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, Watchers
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.wire.frames import FOREVER, Row
 
 PAGE_SIZE = 64
 """Number of changes that a reader gets at a time. They take at most 2 MB."""

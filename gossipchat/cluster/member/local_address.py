@@ -10,8 +10,12 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import AddressUnavailableError, UsageError
 from gossipchat.base.types import Address
-from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.member.config.settings import (
+    ALL_INTERFACES,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.cluster.member.net.addresses import (
     ANY_ADDRESS,
     canonical_ip,
     choose_advertise_address,
@@ -20,9 +24,9 @@ from gossipchat.member.net.addresses import (
     leads_to_this_host,
     source_address_for,
 )
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.net.trust import is_private
-from gossipchat.member.seeds import AdvertisedAddress
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.net.trust import is_private
+from gossipchat.cluster.member.seeds import AdvertisedAddress
 
 log = Logger()
 

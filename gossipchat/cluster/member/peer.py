@@ -38,29 +38,29 @@ from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import Count, Moment, Notify, guarded
-from gossipchat.gossip.kv import events as key_value
-from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import Count, Moment, Notify, guarded
+from gossipchat.cluster.kv import events as key_value
+from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.events import (
     PacketReceived,
     SendPacket,
 )
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.replication.events import FrameReceived, FramesReceived
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.requests import events as requests
-from gossipchat.gossip.requests.machine import Requests
-from gossipchat.gossip.routing import events as routing
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.transfers import events as transfers
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.wire import datagrams
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.replication.events import FrameReceived, FramesReceived
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.requests import events as requests
+from gossipchat.cluster.requests.machine import Requests
+from gossipchat.cluster.routing import events as routing
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.transfers import events as transfers
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.wire import datagrams
+from gossipchat.cluster.wire.datagrams import DatagramMessage, SendDatagram
+from gossipchat.cluster.wire.frames import (
     AdmissionFrame,
     HopMessage,
     InviteFrame,
@@ -70,7 +70,7 @@ from gossipchat.gossip.wire.frames import (
     TeamFrame,
     UnknownFrame,
 )
-from gossipchat.gossip.wire.memberlist import encode
+from gossipchat.cluster.wire.memberlist import encode
 
 # Higher layers add events and effects, so no union here could list them all. ``Peer``
 # and ``Driver`` reject the structs that they do not know.

@@ -26,10 +26,14 @@ from gossipchat.base.system.data_files import (
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.types import Address
 from gossipchat.base.wording import list_names
-from gossipchat.member.config.settings import NodeSettings, is_in_team
-from gossipchat.member.net.addresses import own_hosts
-from gossipchat.member.net.trust import PUBLIC_REASON, is_private
-from gossipchat.member.state_files import lost_team_advice, read_file, write_file
+from gossipchat.cluster.member.config.settings import NodeSettings, is_in_team
+from gossipchat.cluster.member.net.addresses import own_hosts
+from gossipchat.cluster.member.net.trust import PUBLIC_REASON, is_private
+from gossipchat.cluster.member.state_files import (
+    lost_team_advice,
+    read_file,
+    write_file,
+)
 
 
 class Protection(Enum):

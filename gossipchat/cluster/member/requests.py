@@ -14,8 +14,14 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import UnfinishedRequestError
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.gossip.requests.events import (
+from gossipchat.cluster.member.async_utils import deferred, poll_until
+from gossipchat.cluster.member.driver import STOPPING, Driver
+from gossipchat.cluster.member.net.links.transfers import TransferManager
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import REQUESTS, Peer
+from gossipchat.cluster.member.transfers import perform_transfer_effects
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.requests.events import (
     Call,
     CallResult,
     CallsFinished,
@@ -27,15 +33,9 @@ from gossipchat.gossip.requests.events import (
     Submitted,
     Task,
 )
-from gossipchat.gossip.requests.machine import Requests
-from gossipchat.gossip.requests.serving import Concurrency
-from gossipchat.gossip.transfers.machine import IDLE
-from gossipchat.member.async_utils import deferred, poll_until
-from gossipchat.member.driver import STOPPING, Driver
-from gossipchat.member.net.links.transfers import TransferManager
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import REQUESTS, Peer
-from gossipchat.member.transfers import perform_transfer_effects
+from gossipchat.cluster.requests.machine import Requests
+from gossipchat.cluster.requests.serving import Concurrency
+from gossipchat.cluster.transfers.machine import IDLE
 
 MAX_SUBMISSIONS_PER_TURN = 512
 """Number of calls and replies that one reactor turn handles, in a few milliseconds."""

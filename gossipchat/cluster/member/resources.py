@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.async_utils import Signal, deferred
 
 log = Logger()
 

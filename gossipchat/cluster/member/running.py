@@ -35,54 +35,63 @@ from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import CheckStatus, NodeStatus
 from gossipchat.base.system.platforms import cpu_architecture
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import LeaveRequest, Started
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import KeysResult, Member, QueryReply, Status
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.membership.serf import lockouts
-from gossipchat.gossip.membership.serf.serf import coordinate_of, estimate_rtt
-from gossipchat.gossip.routing.events import Route
-from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import PushPull
-from gossipchat.gossip.wire.serf import Coordinate, QueryResponse, encode_serf
-from gossipchat.gossip.wire.streams import KEY_REQUIRED
-from gossipchat.member import data_dir
-from gossipchat.member.admission import record_first_homes
-from gossipchat.member.async_utils import Signal, Unsubscribe, Watchers, deferred
-from gossipchat.member.bootstrap import make_peer
-from gossipchat.member.changes import ChangeTracker, UserEvent
-from gossipchat.member.config.settings import NodeSettings, check_tags, is_in_team
-from gossipchat.member.driver import Driver
-from gossipchat.member.frontend_addresses import FrontendAddresses
-from gossipchat.member.health import Health
-from gossipchat.member.joining import Joining
-from gossipchat.member.key_value import KeyValueService
-from gossipchat.member.local_address import LocalAddress
-from gossipchat.member.monitoring.log_events import LogOutput
-from gossipchat.member.monitoring.outage_recorder import OutageRecorder
-from gossipchat.member.monitoring.status_watch import StatusWatch
-from gossipchat.member.monitoring.warning_list import WarningList
-from gossipchat.member.net.connections import (
+from gossipchat.cluster.effects import LeaveRequest, Started
+from gossipchat.cluster.member import data_dir
+from gossipchat.cluster.member.admission import record_first_homes
+from gossipchat.cluster.member.async_utils import (
+    Signal,
+    Unsubscribe,
+    Watchers,
+    deferred,
+)
+from gossipchat.cluster.member.bootstrap import make_peer
+from gossipchat.cluster.member.changes import ChangeTracker, UserEvent
+from gossipchat.cluster.member.config.settings import (
+    NodeSettings,
+    check_tags,
+    is_in_team,
+)
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
+from gossipchat.cluster.member.health import Health
+from gossipchat.cluster.member.joining import Joining
+from gossipchat.cluster.member.key_value import KeyValueService
+from gossipchat.cluster.member.local_address import LocalAddress
+from gossipchat.cluster.member.monitoring.log_events import LogOutput
+from gossipchat.cluster.member.monitoring.outage_recorder import OutageRecorder
+from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.net.connections import (
     TIMEOUT_PHRASES,
     ClockOffsetMeasured,
     wall_ms,
 )
-from gossipchat.member.net.proxy import Proxy
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Event
-from gossipchat.member.protection import (
+from gossipchat.cluster.member.net.proxy import Proxy
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.member.protection import (
     Protection,
     record_protection,
     require_protection,
 )
-from gossipchat.member.requests import RequestService
-from gossipchat.member.resources import Resources
-from gossipchat.member.saved_state import MemberStorage, Remembered
-from gossipchat.member.seeds import TIMEOUT_ADVICE
-from gossipchat.member.state_files import StateFiles
-from gossipchat.member.team import TeamMembership
+from gossipchat.cluster.member.requests import RequestService
+from gossipchat.cluster.member.resources import Resources
+from gossipchat.cluster.member.saved_state import MemberStorage, Remembered
+from gossipchat.cluster.member.seeds import TIMEOUT_ADVICE
+from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import KeysResult, Member, QueryReply, Status
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.membership.serf import lockouts
+from gossipchat.cluster.membership.serf.serf import coordinate_of, estimate_rtt
+from gossipchat.cluster.routing.events import Route
+from gossipchat.cluster.wire.go_codec import MAX_NAME_BYTES
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import PushPull
+from gossipchat.cluster.wire.serf import Coordinate, QueryResponse, encode_serf
+from gossipchat.cluster.wire.streams import KEY_REQUIRED
 
 log = Logger()
 

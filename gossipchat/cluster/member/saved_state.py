@@ -2,8 +2,8 @@
 What a member keeps between runs, and the state machines that depend on it.
 
 Every member remembers the other members and a few counters. A member with chat also has
-a replicated log, which ``gossipchat.node.services.durable_log`` provides through the
-same interface.
+a replicated log, which ``gossipchat.chat.node.services.durable_log`` provides through
+the same interface.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from gossipchat.base.status import BackfillProgress, FilesUsage, StorageStatus
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.usage import DurationHistogram
 from gossipchat.base.warnings import Problem
-from gossipchat.gossip.membership.events import PersistMember
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.data_dir import MemberFile
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Part
-from gossipchat.member.state_files import StateFiles
-from gossipchat.member.team import TeamMembership
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.data_dir import MemberFile
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Part
+from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership.events import PersistMember
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.transfers.machine import Transfers
 
 
 class Remembered(NamedTuple):

@@ -24,19 +24,19 @@ from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import without_repeated_address
-from gossipchat.gossip.effects import WarningCleared, WarningRaised
-from gossipchat.gossip.membership.events import JoinClusterRequest
-from gossipchat.gossip.wire.memberlist import BUSY, NO_NAME
-from gossipchat.member.async_utils import Signal
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.join_schedule import (
+from gossipchat.cluster.effects import WarningCleared, WarningRaised
+from gossipchat.cluster.member.async_utils import Signal
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.join_schedule import (
     REMEMBERED_PER_ATTEMPT,
     JoinAttempt,
     remembered_rounds,
     retry_delays,
 )
-from gossipchat.member.net.addresses import is_local_address
-from gossipchat.member.net.trust import is_private
+from gossipchat.cluster.member.net.addresses import is_local_address
+from gossipchat.cluster.member.net.trust import is_private
+from gossipchat.cluster.membership.events import JoinClusterRequest
+from gossipchat.cluster.wire.memberlist import BUSY, NO_NAME
 
 log = Logger("gossipchat")
 

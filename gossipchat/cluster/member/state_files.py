@@ -43,7 +43,7 @@ from gossipchat.base.system.files import (
     sync_file,
 )
 from gossipchat.base.warnings import DATA_DAMAGED, STATE_UNSAVED, Problem
-from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.cluster.member.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
 

@@ -1,4 +1,6 @@
-"""What a member needs of its team. ``gossipchat.node.team_device`` implements it."""
+"""
+What a member needs of its team. ``gossipchat.chat.node.team_device`` implements it.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
@@ -8,14 +10,14 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.status import TeamStatus
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
-from gossipchat.gossip.effects import DeviceRoster
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.driver import Driver
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.peer import Part, Peer
+from gossipchat.cluster.effects import DeviceRoster
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.peer import Part, Peer
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.wire.keyring import KeyRing
 
 
 class TeamMembership(Protocol):

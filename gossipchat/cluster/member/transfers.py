@@ -1,8 +1,8 @@
 """Carry out the effects on a member's transfer connections."""
 
-from gossipchat.gossip.transfers import events
-from gossipchat.member.driver import Driver
-from gossipchat.member.net.links.transfers import TransferManager
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.net.links.transfers import TransferManager
+from gossipchat.cluster.transfers import events
 
 
 def perform_transfer_effects(driver: Driver, manager: TransferManager) -> None:

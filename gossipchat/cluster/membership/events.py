@@ -3,7 +3,7 @@ The inputs and outputs of the membership state machine, as frozen structs.
 
 The ``Event`` union at the end of the module lists the inputs, and ``Effect`` lists the
 outputs. Types that are shared with replication and chat are in
-``gossipchat.gossip.effects``.
+``gossipchat.cluster.effects``.
 """
 
 from collections.abc import Hashable, Mapping
@@ -13,10 +13,10 @@ from msgspec import Struct, field
 
 from gossipchat.base.stability import Provisional, Stable, stable_enum
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import DevicesChanged
-from gossipchat.gossip.wire.frames import MembershipFrame, ShortClaim
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import DevicesChanged
+from gossipchat.cluster.wire.frames import MembershipFrame, ShortClaim
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     OUR_VSN,
     Alive,

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.memory import cache_per_member, text_size
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.log.batch import is_valid_signature
-from gossipchat.gossip.wire.serf import decode_tags, encode_tags
+from gossipchat.cluster.log.batch import is_valid_signature
+from gossipchat.cluster.wire.serf import decode_tags, encode_tags
 
 IDENTITY_TAG = "gc"
 

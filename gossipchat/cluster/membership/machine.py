@@ -16,24 +16,24 @@ from typing import cast, get_args
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import MEMBER_IGNORED
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import (
     Count,
     DeviceRoster,
     DevicesChanged,
     Notify,
     WarningRaised,
 )
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core import detours, diagnosis, reaping, round_trips
-from gossipchat.gossip.membership.core.members import (
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core import detours, diagnosis, reaping, round_trips
+from gossipchat.cluster.membership.core.members import (
     LocalNode,
     MemberRecord,
     SerfStatus,
 )
-from gossipchat.gossip.membership.core.serf_state import MAX_EVENT_BYTES
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.serf_state import MAX_EVENT_BYTES
+from gossipchat.cluster.membership.core.state import (
     Callback,
     Check,
     HelperPing,
@@ -44,9 +44,9 @@ from gossipchat.gossip.membership.core.state import (
     ProbeRound,
     after,
 )
-from gossipchat.gossip.membership.core.workload import WorkDue
-from gossipchat.gossip.membership.events import Effect, Event, Member, Status
-from gossipchat.gossip.membership.extensions import (
+from gossipchat.cluster.membership.core.workload import WorkDue
+from gossipchat.cluster.membership.events import Effect, Event, Member, Status
+from gossipchat.cluster.membership.extensions import (
     claims,
     crash_check,
     death_check,
@@ -60,10 +60,10 @@ from gossipchat.gossip.membership.extensions import (
     verification,
     vouching,
 )
-from gossipchat.gossip.membership.extensions.push_pull import Purpose, PushPullStream
-from gossipchat.gossip.membership.extensions.roster import handle_roster_changed
-from gossipchat.gossip.membership.serf import intents, serf
-from gossipchat.gossip.membership.swim import (
+from gossipchat.cluster.membership.extensions.push_pull import Purpose, PushPullStream
+from gossipchat.cluster.membership.extensions.roster import handle_roster_changed
+from gossipchat.cluster.membership.serf import intents, serf
+from gossipchat.cluster.membership.swim import (
     dissemination,
     probe,
     refutation,
@@ -71,8 +71,8 @@ from gossipchat.gossip.membership.swim import (
     suspicion,
     updates,
 )
-from gossipchat.gossip.wire import frames, memberlist
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
+from gossipchat.cluster.wire import frames, memberlist
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
 
 FOLLOW_UPS = frozenset(get_args(events.FollowUp))
 

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     ListChange,
     Member,
     MemberChanged,

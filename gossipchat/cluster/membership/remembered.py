@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from gossipchat.gossip.membership.events import PersistMember
+from gossipchat.cluster.membership.events import PersistMember
 
 MAX_MEMBERS = 10_000
 """Maximum number of members that are persisted. Members do not expire, because a

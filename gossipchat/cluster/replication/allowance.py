@@ -22,8 +22,8 @@ from typing import NamedTuple
 
 from gossipchat.base.memory import KIB
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import DeviceRoster
-from gossipchat.gossip.log.batch import Batch
+from gossipchat.cluster.effects import DeviceRoster
+from gossipchat.cluster.log.batch import Batch
 
 TEN_YEARS = 3650 * 86_400
 """Seconds of uptime in which an allowance grows by its initial size."""

@@ -13,10 +13,10 @@ members that start together cannot wait for each other.
 from collections.abc import Callable, Iterator
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.replication.config import LONG_AGO
-from gossipchat.gossip.replication.overlay import Overlay
-from gossipchat.gossip.replication.state import Neighbor, ReplicationState
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.replication.config import LONG_AGO
+from gossipchat.cluster.replication.overlay import Overlay
+from gossipchat.cluster.replication.state import Neighbor, ReplicationState
 
 
 class CatchUp:

@@ -15,9 +15,9 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Feed, Root, Segment, branch_of
-from gossipchat.gossip.replication.inventory import Inventory
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Feed, Root, Segment, branch_of
+from gossipchat.cluster.replication.inventory import Inventory
 
 
 class NotCachedError(Exception):

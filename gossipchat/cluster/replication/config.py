@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from math import ceil, log2
 
 from gossipchat.base.memory import MIB
-from gossipchat.gossip.log.feed import PAGE_ENTRIES
+from gossipchat.cluster.log.feed import PAGE_ENTRIES
 
 FEEDS_PER_FRAME = 256
 """Number of feeds or authors that we list in one frame. Handling this many takes a few

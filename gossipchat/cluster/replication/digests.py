@@ -20,9 +20,9 @@ from typing import NamedTuple
 from zlib import crc32
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.gossip.replication.config import LONG_AGO
-from gossipchat.gossip.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
+from gossipchat.cluster.log.clock import COUNTER_BITS
+from gossipchat.cluster.replication.config import LONG_AGO
+from gossipchat.cluster.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
 FEEDS_PER_HASH = 4
 """Average number of feeds per hash, until a digest reaches its maximum size."""

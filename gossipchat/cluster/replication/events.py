@@ -2,7 +2,7 @@
 The events that replication handles and the effects that it returns.
 
 The messages that it exchanges with membership and chat are in
-``gossipchat.gossip.effects``.
+``gossipchat.cluster.effects``.
 """
 
 from enum import IntEnum
@@ -11,18 +11,18 @@ from math import inf
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey, FeedId
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import DevicesChanged
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.membership.events import MemberSilent
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import DevicesChanged
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.membership.events import MemberSilent
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     SendDatagram,
     SendIndirectly,
 )
-from gossipchat.gossip.wire.frames import Frame
+from gossipchat.cluster.wire.frames import Frame
 
 Link = int
 """The number that the driver assigns to a link. A process never reuses a number."""

@@ -19,10 +19,10 @@ from math import inf
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, ExpiredEntries
-from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.gossip.replication.inventory import Inventory
+from gossipchat.cluster.effects import MAX_LEARNED_FLOORS, ExpiredEntries
+from gossipchat.cluster.log.feed import REGISTERS
+from gossipchat.cluster.log.ranges import Ranges, span
+from gossipchat.cluster.replication.inventory import Inventory
 
 
 class LearnedFloors:

@@ -16,19 +16,19 @@ for it, so nodes that have the same entries agree on the IDs.
 """
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import (
     Feed,
     Root,
     Segment,
     branch_of,
     provisional_branch_of,
 )
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.comparison import Divergence
-from gossipchat.gossip.replication.events import Effect
-from gossipchat.gossip.replication.state import ReplicationState
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.comparison import Divergence
+from gossipchat.cluster.replication.events import Effect
+from gossipchat.cluster.replication.state import ReplicationState
 
 
 class BranchLimitError(Exception):

@@ -22,10 +22,10 @@ from collections.abc import Iterable, Mapping
 from math import ceil, inf, isfinite
 
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId
-from gossipchat.gossip.effects import HistoryEnd, HistoryFound
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS, Feed
-from gossipchat.gossip.wire.frames import HISTORY_LOOKBACKS, FeedRanges
+from gossipchat.cluster.effects import HistoryEnd, HistoryFound
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import REGISTERS, Feed
+from gossipchat.cluster.wire.frames import HISTORY_LOOKBACKS, FeedRanges
 
 ASKING_TIME = 3.0
 """Seconds after the first answer for which new neighbors are asked too. When several

@@ -24,40 +24,40 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     Count,
     Notify,
     RegisterChanged,
     Rename,
 )
-from gossipchat.gossip.log.batch import (
+from gossipchat.cluster.log.batch import (
     Batch,
     SignatureError,
     verify_batch,
     verify_chained,
 )
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.log.feed import (
     REGISTER_ENTRIES,
     REGISTER_ENTRY_BYTES,
     REGISTERS,
     Feed,
     Segment,
 )
-from gossipchat.gossip.log.ranges import NO_RANGES, span
-from gossipchat.gossip.replication import pull, push
-from gossipchat.gossip.replication.allowance import RefusalReason
-from gossipchat.gossip.replication.comparison import (
+from gossipchat.cluster.log.ranges import NO_RANGES, span
+from gossipchat.cluster.replication import pull, push
+from gossipchat.cluster.replication.allowance import RefusalReason
+from gossipchat.cluster.replication.comparison import (
     Divergence,
     Duplicate,
     New,
     NotCachedError,
     compare,
 )
-from gossipchat.gossip.replication.events import Effect, ForkSeen, Link, Load, Loaded
-from gossipchat.gossip.replication.forks import BranchLimitError, ForkedFeed
-from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
-from gossipchat.gossip.replication.state import (
+from gossipchat.cluster.replication.events import Effect, ForkSeen, Link, Load, Loaded
+from gossipchat.cluster.replication.forks import BranchLimitError, ForkedFeed
+from gossipchat.cluster.replication.inventory import EncodedBatch, Inventory
+from gossipchat.cluster.replication.state import (
     Arrival,
     ComparisonQueue,
     Neighbor,

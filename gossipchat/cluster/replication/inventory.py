@@ -14,9 +14,9 @@ from msgspec import Struct
 from gossipchat.base.containers import BoundedDict, batched
 from gossipchat.base.memory import LruCache, MemoryCap, MemoryUsage
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import PREV_OFFSET, Batch
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import PREV_OFFSET, Batch
+from gossipchat.cluster.log.feed import (
     MAX_BRANCHES,
     MAX_SEGMENTS,
     REGISTERS,
@@ -24,20 +24,20 @@ from gossipchat.gossip.log.feed import (
     Root,
     Segment,
 )
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.replication.allowance import (
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.replication.allowance import (
     FEED_COST,
     Allowances,
     RefusalReason,
     RefusedAuthor,
     batch_cost,
 )
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.digests import Buckets
-from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.gossip.replication.restricted import RestrictedLogs
-from gossipchat.gossip.wire.frames import MAX_RANGES, FeedRanges
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.digests import Buckets
+from gossipchat.cluster.replication.events import FloorRaised
+from gossipchat.cluster.replication.restricted import RestrictedLogs
+from gossipchat.cluster.wire.frames import MAX_RANGES, FeedRanges
 
 MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""

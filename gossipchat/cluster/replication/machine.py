@@ -1,7 +1,7 @@
 """
 The replication state machine, which delivers every log entry to every connected node.
 
-Each author writes a signed, append-only log (``gossipchat.gossip.log``). This module
+Each author writes a signed, append-only log (``gossipchat.cluster.log``). This module
 dispatches events to the parts of the protocol and assembles the outgoing frames:
 
 - ``overlay`` decides which members to link to.
@@ -32,8 +32,8 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.memory import MIB, MemoryCap, MemoryUsage
 from gossipchat.base.status import BackfillProgress
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import (
     BatchesArrived,
     Count,
     DeviceRoster,
@@ -41,42 +41,42 @@ from gossipchat.gossip.effects import (
     Gap,
     guarded,
 )
-from gossipchat.gossip.log.batch import Batch, claimed_author
-from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
-from gossipchat.gossip.log.clock import ceiling_at
-from gossipchat.gossip.log.feed import REGISTERS, Author, Feed, Segment
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.membership.member_list import (
+from gossipchat.cluster.log.batch import Batch, claimed_author
+from gossipchat.cluster.log.chains import CutoffTip, cutoff_tips
+from gossipchat.cluster.log.clock import ceiling_at
+from gossipchat.cluster.log.feed import REGISTERS, Author, Feed, Segment
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.membership.member_list import (
     MemberList,
     MembersChanged,
     NodeChange,
 )
-from gossipchat.gossip.replication import events, intake, pull, push
-from gossipchat.gossip.replication.allowance import RefusedAuthor
-from gossipchat.gossip.replication.catch_up import CatchUp
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import Effect, Event, Link, Load
-from gossipchat.gossip.replication.floors import LearnedFloors
-from gossipchat.gossip.replication.health import CHECK_INTERVAL, DeliveryHealth
-from gossipchat.gossip.replication.history import (
+from gossipchat.cluster.replication import events, intake, pull, push
+from gossipchat.cluster.replication.allowance import RefusedAuthor
+from gossipchat.cluster.replication.catch_up import CatchUp
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import Effect, Event, Link, Load
+from gossipchat.cluster.replication.floors import LearnedFloors
+from gossipchat.cluster.replication.health import CHECK_INTERVAL, DeliveryHealth
+from gossipchat.cluster.replication.history import (
     MIN_RESTART_TIME,
     History,
     salvaged_history,
 )
-from gossipchat.gossip.replication.intake import FROM_DISK
-from gossipchat.gossip.replication.inventory import (
+from gossipchat.cluster.replication.intake import FROM_DISK
+from gossipchat.cluster.replication.inventory import (
     MAX_EMPTIED_FEEDS,
     EncodedBatch,
     Inventory,
 )
-from gossipchat.gossip.replication.overlay import Overlay, RedialDue
-from gossipchat.gossip.replication.progress import STALL_TIMEOUT
-from gossipchat.gossip.replication.push_rate import PushPacer
-from gossipchat.gossip.replication.removals import FOR_TRACING, Removals
-from gossipchat.gossip.replication.restricted import RestrictedLogs
-from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.replication.overlay import Overlay, RedialDue
+from gossipchat.cluster.replication.progress import STALL_TIMEOUT
+from gossipchat.cluster.replication.push_rate import PushPacer
+from gossipchat.cluster.replication.removals import FOR_TRACING, Removals
+from gossipchat.cluster.replication.restricted import RestrictedLogs
+from gossipchat.cluster.replication.state import Neighbor, ReplicationState, TimerKey
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     DeliveryAnswer,
     DeliveryQuestion,

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from itertools import islice
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.replication.config import MAX_RANGES_PER_FEED
-from gossipchat.gossip.replication.inventory import BatchCache, EncodedBatch
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.replication.config import MAX_RANGES_PER_FEED
+from gossipchat.cluster.replication.inventory import BatchCache, EncodedBatch
 
 TURNS_PER_FLUSH = 4
 """Number of equal shares in a flush. A feed's turn ends when it has filled a share."""

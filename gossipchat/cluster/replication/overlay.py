@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from gossipchat.base.backoff import backoff
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     CloseLink,
     Count,
     KeepLinks,
@@ -33,15 +33,15 @@ from gossipchat.gossip.effects import (
     Notify,
     StartTimer,
 )
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.member_list import ListedMember, NodeChange
-from gossipchat.gossip.replication import pull, push
-from gossipchat.gossip.replication.digests import DigestExchange
-from gossipchat.gossip.replication.events import Dial, Effect, EndLink, LinkOpened
-from gossipchat.gossip.replication.outbox import Outbox
-from gossipchat.gossip.replication.ring import Ring
-from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
-from gossipchat.gossip.wire.datagrams import DialBack, SendDatagram
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.member_list import ListedMember, NodeChange
+from gossipchat.cluster.replication import pull, push
+from gossipchat.cluster.replication.digests import DigestExchange
+from gossipchat.cluster.replication.events import Dial, Effect, EndLink, LinkOpened
+from gossipchat.cluster.replication.outbox import Outbox
+from gossipchat.cluster.replication.ring import Ring
+from gossipchat.cluster.replication.state import Neighbor, ReplicationState, TimerKey
+from gossipchat.cluster.wire.datagrams import DialBack, SendDatagram
 
 MAX_DIAL_BACKS = 64
 """Number of dials in progress at which ``DialBack`` requests are ignored. Anyone with

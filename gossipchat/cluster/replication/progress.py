@@ -10,7 +10,7 @@ No protocol decision depends on the progress.
 """
 
 from gossipchat.base.status import BackfillProgress
-from gossipchat.gossip.replication.config import LONG_AGO
+from gossipchat.cluster.replication.config import LONG_AGO
 
 STALL_TIMEOUT = 10.0
 """Seconds without a backfilled entry after which a neighbor's offers are left out of

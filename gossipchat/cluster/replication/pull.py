@@ -29,14 +29,18 @@ from msgspec.structs import replace
 from gossipchat.base.backoff import backoff
 from gossipchat.base.containers import batched
 from gossipchat.base.types import MAX_SEQ, FeedId
-from gossipchat.gossip.effects import ExpiredEntries, Gap
-from gossipchat.gossip.log.batch import Batch, footprint_of
-from gossipchat.gossip.log.feed import REGISTERS, Feed
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
-from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS, EncodedBatch
-from gossipchat.gossip.replication.state import Neighbor, RangeRequest, ReplicationState
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.effects import ExpiredEntries, Gap
+from gossipchat.cluster.log.batch import Batch, footprint_of
+from gossipchat.cluster.log.feed import REGISTERS, Feed
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
+from gossipchat.cluster.replication.inventory import MAX_EMPTIED_FEEDS, EncodedBatch
+from gossipchat.cluster.replication.state import (
+    Neighbor,
+    RangeRequest,
+    ReplicationState,
+)
+from gossipchat.cluster.wire.frames import (
     HISTORY_LOOKBACKS,
     MAX_FEEDS_PER_FRAME,
     MAX_FLOOR_SOURCES,

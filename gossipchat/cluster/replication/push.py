@@ -18,22 +18,22 @@ from collections.abc import Sequence
 from itertools import islice
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
-from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
-from gossipchat.gossip.replication.events import Effect
-from gossipchat.gossip.replication.state import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges
+from gossipchat.cluster.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
+from gossipchat.cluster.replication.events import Effect
+from gossipchat.cluster.replication.state import (
     AwaitedEntries,
     Neighbor,
     Parent,
     ReplicationState,
     TimerKey,
 )
-from gossipchat.gossip.wire.frames import Graft, Prune
+from gossipchat.cluster.wire.frames import Graft, Prune
 
 HOP_DELAY = 0.05
 """Seconds of delay that each hop can add, because a busy node reads its links only at
-this interval (see ``gossipchat.member.net.links``)."""
+this interval (see ``gossipchat.cluster.member.net.links``)."""
 
 GRAFT_HOPS = 3
 """How long to wait for an announced batch, as a multiple of the hop delay or of the

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 
 from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import BROADCAST_KIND
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import BROADCAST_KIND
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 
 MAX_HELD_WORK = 256 * 1024
 """Work for a receiver, in bytes, at which a push is full. That is one full batch, or

@@ -20,17 +20,17 @@ from contextlib import suppress
 from functools import partial
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.effects import Count, RegisterChanged, ValidEntriesChanged
-from gossipchat.gossip.log.batch import Batch, verify_chained
-from gossipchat.gossip.log.chains import Anchor, ValidRanges
-from gossipchat.gossip.log.device_limits import DeviceLimits
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication import intake, pull
-from gossipchat.gossip.replication.comparison import NotCachedError
-from gossipchat.gossip.replication.events import Effect, Link, Load, Loaded
-from gossipchat.gossip.replication.inventory import EncodedBatch
-from gossipchat.gossip.replication.restricted import RestrictedFeed, RestrictedLogs
-from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
+from gossipchat.cluster.effects import Count, RegisterChanged, ValidEntriesChanged
+from gossipchat.cluster.log.batch import Batch, verify_chained
+from gossipchat.cluster.log.chains import Anchor, ValidRanges
+from gossipchat.cluster.log.device_limits import DeviceLimits
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication import intake, pull
+from gossipchat.cluster.replication.comparison import NotCachedError
+from gossipchat.cluster.replication.events import Effect, Link, Load, Loaded
+from gossipchat.cluster.replication.inventory import EncodedBatch
+from gossipchat.cluster.replication.restricted import RestrictedFeed, RestrictedLogs
+from gossipchat.cluster.replication.state import Neighbor, ReplicationState, TimerKey
 
 FOR_TRACING: Link = -2
 """Placeholder link for disk reads that check a removed device's hash chain."""

@@ -3,7 +3,7 @@ What a node in a team knows about the logs of devices that are not on the roster
 
 A removal names the last entry to keep in each of a device's feeds. For each such feed,
 the node traces the hash chain back from that *cutoff tip*
-(``gossipchat.gossip.log.chains``). This module holds the results, and ``removals`` has
+(``gossipchat.cluster.log.chains``). This module holds the results, and ``removals`` has
 the protocol rules that use them.
 
 If a device was removed several times, an entry is valid only if every cutoff covers it.
@@ -19,17 +19,17 @@ from functools import reduce
 
 from gossipchat.base.memory import LruCache
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import (
     Anchor,
     ChainTrace,
     HashLookup,
     anchors_by_feed,
     trace_chains,
 )
-from gossipchat.gossip.log.device_limits import DeviceLimits
-from gossipchat.gossip.log.feed import Feed
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
+from gossipchat.cluster.log.device_limits import DeviceLimits
+from gossipchat.cluster.log.feed import Feed
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges
 
 MAX_TIPS_PER_FEED = 4096
 """Maximum number of cutoff tips that are traced in one feed, which bounds the time that

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.config import ReplicationConfig
 
 MAX_SCANNED = 256
 """Size of a ring above which ``choose`` tries random members before it scans them."""

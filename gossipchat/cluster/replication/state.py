@@ -23,25 +23,25 @@ from msgspec import Struct, field
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.effects import StartTimer
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS, Author, Segment
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.replication.config import (
+from gossipchat.cluster.effects import StartTimer
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import REGISTERS, Author, Segment
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.replication.config import (
     LONG_AGO,
     MAX_RANGES_PER_FEED,
     ReplicationConfig,
 )
-from gossipchat.gossip.replication.digests import DigestExchange
-from gossipchat.gossip.replication.events import Effect, Link, SendFrames
-from gossipchat.gossip.replication.floors import LearnedFloors
-from gossipchat.gossip.replication.history import History, RecentJoins
-from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
-from gossipchat.gossip.replication.outbox import Outbox
-from gossipchat.gossip.replication.progress import Backfill
-from gossipchat.gossip.replication.push_rate import PushPacer
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.replication.digests import DigestExchange
+from gossipchat.cluster.replication.events import Effect, Link, SendFrames
+from gossipchat.cluster.replication.floors import LearnedFloors
+from gossipchat.cluster.replication.history import History, RecentJoins
+from gossipchat.cluster.replication.inventory import EncodedBatch, Inventory
+from gossipchat.cluster.replication.outbox import Outbox
+from gossipchat.cluster.replication.progress import Backfill
+from gossipchat.cluster.replication.push_rate import PushPacer
+from gossipchat.cluster.wire.frames import (
     MAX_FEEDS_PER_FRAME,
     MAX_RANGES,
     Frame,

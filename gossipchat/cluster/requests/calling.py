@@ -26,11 +26,11 @@ from gossipchat.base.errors import (
     short_repr,
 )
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.member_list import ListedMember, MemberList
-from gossipchat.gossip.requests.candidates import Candidates
-from gossipchat.gossip.requests.events import Call, CallResult
-from gossipchat.gossip.requests.messages import (
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.member_list import ListedMember, MemberList
+from gossipchat.cluster.requests.candidates import Candidates
+from gossipchat.cluster.requests.events import Call, CallResult
+from gossipchat.cluster.requests.messages import (
     MAX_INLINE_BYTES,
     MAX_REASON_BYTES,
     PART_BYTES,
@@ -43,10 +43,10 @@ from gossipchat.gossip.requests.messages import (
     RequestPart,
     RequestReply,
 )
-from gossipchat.gossip.requests.session import RequestSession
-from gossipchat.gossip.transfers.events import PathObstacle
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.transfers.path import TransferPath
+from gossipchat.cluster.requests.session import RequestSession
+from gossipchat.cluster.transfers.events import PathObstacle
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.transfers.path import TransferPath
 
 MAX_REMAINING_SECONDS = 1e12
 """Longer timeouts travel as this one, so that they fit the field."""

@@ -6,13 +6,13 @@ from random import Random
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.rendezvous import score
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.member_list import (
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.member_list import (
     ListedMember,
     MemberList,
     MembersChanged,
 )
-from gossipchat.gossip.requests.events import Call
+from gossipchat.cluster.requests.events import Call
 
 MAX_SELECTIONS = 256
 """Number of combinations of tags whose candidates are kept until the next change."""

@@ -6,14 +6,14 @@ from msgspec import Struct
 
 from gossipchat.base.errors import GossipChatError, UsageError, short_repr
 from gossipchat.base.types import NodeName
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.gossip.requests.messages import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.requests.messages import (
     MAX_NAME_CHARACTERS,
     MAX_PAYLOAD_BYTES,
     RequestOutcome,
 )
-from gossipchat.gossip.transfers.events import Flush, RequestInput
+from gossipchat.cluster.transfers.events import Flush, RequestInput
 
 # --- Calling --------------------------------------------------------------------------
 

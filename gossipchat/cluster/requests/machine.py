@@ -8,13 +8,13 @@ from typing import NamedTuple
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, LeaveRequest, StartTimer, TimerFired
-from gossipchat.gossip.membership.events import LeaveIntentChanged, MemberForgotten
-from gossipchat.gossip.membership.member_list import MemberList, MembersChanged
-from gossipchat.gossip.requests import events
-from gossipchat.gossip.requests.calling import Calling
-from gossipchat.gossip.requests.events import Effect
-from gossipchat.gossip.requests.messages import (
+from gossipchat.cluster.effects import Count, LeaveRequest, StartTimer, TimerFired
+from gossipchat.cluster.membership.events import LeaveIntentChanged, MemberForgotten
+from gossipchat.cluster.membership.member_list import MemberList, MembersChanged
+from gossipchat.cluster.requests import events
+from gossipchat.cluster.requests.calling import Calling
+from gossipchat.cluster.requests.events import Effect
+from gossipchat.cluster.requests.messages import (
     Cancel,
     Item,
     Request,
@@ -22,12 +22,12 @@ from gossipchat.gossip.requests.messages import (
     RequestPart,
     decode_batch,
 )
-from gossipchat.gossip.requests.serving import Serving
-from gossipchat.gossip.requests.session import RequestSession
-from gossipchat.gossip.transfers import events as paths
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.gossip.transfers.messages import encode_message
-from gossipchat.gossip.transfers.path import TransferPath
+from gossipchat.cluster.requests.serving import Serving
+from gossipchat.cluster.requests.session import RequestSession
+from gossipchat.cluster.transfers import events as paths
+from gossipchat.cluster.transfers.machine import Transfers
+from gossipchat.cluster.transfers.messages import encode_message
+from gossipchat.cluster.transfers.path import TransferPath
 
 TICK_INTERVAL = 0.1
 """Seconds between checks while requests are in progress."""

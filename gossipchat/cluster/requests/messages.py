@@ -11,12 +11,12 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from gossipchat.gossip.transfers.messages import (
+from gossipchat.cluster.transfers.messages import (
     REQUESTS_TYPE,
     TransferMessage,
     decode_with,
 )
-from gossipchat.gossip.wire.frames import U63
+from gossipchat.cluster.wire.frames import U63
 
 MAX_PAYLOAD_BYTES = 4 << 20
 """Maximum size of a request's payload, and of a reply."""

@@ -13,9 +13,9 @@ from enum import Enum, auto
 
 from gossipchat.base.memory import MIB, MemoryUsage
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.gossip.requests.events import Task, TaskFinished
-from gossipchat.gossip.requests.messages import (
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.requests.events import Task, TaskFinished
+from gossipchat.cluster.requests.messages import (
     MAX_INLINE_BYTES,
     MAX_PAYLOAD_BYTES,
     PART_BYTES,
@@ -29,7 +29,7 @@ from gossipchat.gossip.requests.messages import (
     RequestReply,
     encode_reason,
 )
-from gossipchat.gossip.requests.session import RequestSession
+from gossipchat.cluster.requests.session import RequestSession
 
 MAX_JOBS = 16_384
 """Maximum number of unfinished requests and queries per handler."""

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.requests.messages import (
+from gossipchat.cluster.requests.messages import (
     MAX_BATCH_ITEMS,
     Cancel,
     Item,
     Proceed,
 )
-from gossipchat.gossip.transfers.path import TransferPath
+from gossipchat.cluster.transfers.path import TransferPath
 
 BATCH_BYTES = 32_000
 """Size from which no item is added to a batch. With the largest item, it still fits in

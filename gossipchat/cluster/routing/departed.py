@@ -8,10 +8,10 @@ the restarted member. A relayed node needs none of this, because it dials every 
 relay.
 """
 
-from gossipchat.gossip.membership.events import JoinClusterRequest, Status
-from gossipchat.gossip.routing import remembered
-from gossipchat.gossip.routing.events import Effect
-from gossipchat.gossip.routing.state import RoutingState, after
+from gossipchat.cluster.membership.events import JoinClusterRequest, Status
+from gossipchat.cluster.routing import remembered
+from gossipchat.cluster.routing.events import Effect
+from gossipchat.cluster.routing.state import RoutingState, after
 
 RETRY_INTERVAL = 3.0
 """Seconds between attempts to rejoin through a member that has left."""

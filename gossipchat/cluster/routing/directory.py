@@ -19,9 +19,9 @@ from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, NodeName, split_host_port
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import ROUTE_TAG
-from gossipchat.gossip.membership.member_list import (
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import ROUTE_TAG
+from gossipchat.cluster.membership.member_list import (
     MAX_PATH_CHECKS,
     ListedMember,
     MemberList,

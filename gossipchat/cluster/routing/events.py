@@ -5,13 +5,13 @@ from enum import Enum
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import DevicesChanged
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendIndirectly
-from gossipchat.gossip.wire.frames import RoutingFrame
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import DevicesChanged
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.wire.datagrams import DatagramMessage, SendIndirectly
+from gossipchat.cluster.wire.frames import RoutingFrame
 
 
 class Reachable(Enum):

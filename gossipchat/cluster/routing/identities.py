@@ -8,11 +8,11 @@ their own handshakes with that address.
 """
 
 from gossipchat.base.types import AuthorKey, relayed_address
-from gossipchat.gossip.membership.events import CheckIdentity, IdentityChecked
-from gossipchat.gossip.routing.directory import address_hash
-from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
-from gossipchat.gossip.routing.state import PendingCheck, RoutingState, after
-from gossipchat.gossip.wire.frames import AddressQuery
+from gossipchat.cluster.membership.events import CheckIdentity, IdentityChecked
+from gossipchat.cluster.routing.directory import address_hash
+from gossipchat.cluster.routing.events import Effect, PassUp, SendIfRoom
+from gossipchat.cluster.routing.state import PendingCheck, RoutingState, after
+from gossipchat.cluster.wire.frames import AddressQuery
 
 QUERY_INTERVAL = 0.25
 """Seconds between queries to the relays about which key is at an address. The query is

@@ -25,17 +25,17 @@ from msgspec.structs import replace
 
 from gossipchat.base import warnings
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import DeviceRoster, DevicesChanged
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.gossip.membership.member_list import (
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import DeviceRoster, DevicesChanged
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.events import Member, Status
+from gossipchat.cluster.membership.member_list import (
     MemberList,
     MembersChanged,
     NodeChange,
 )
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.routing import (
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.routing import (
     departed,
     events,
     identities,
@@ -48,8 +48,8 @@ from gossipchat.gossip.routing import (
     streams,
     udp,
 )
-from gossipchat.gossip.routing.directory import UNKNOWN_SITE
-from gossipchat.gossip.routing.events import (
+from gossipchat.cluster.routing.directory import UNKNOWN_SITE
+from gossipchat.cluster.routing.events import (
     Effect,
     Event,
     PassUp,
@@ -57,11 +57,15 @@ from gossipchat.gossip.routing.events import (
     Route,
     RouteKind,
 )
-from gossipchat.gossip.routing.reachability import DialBackStream
-from gossipchat.gossip.routing.state import ReachabilityTest, RoutingState, RoutingTimer
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendIndirectly
-from gossipchat.gossip.wire.memberlist import Ping, PushPull
+from gossipchat.cluster.routing.reachability import DialBackStream
+from gossipchat.cluster.routing.state import (
+    ReachabilityTest,
+    RoutingState,
+    RoutingTimer,
+)
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.datagrams import DatagramMessage, SendIndirectly
+from gossipchat.cluster.wire.memberlist import Ping, PushPull
 
 SLEEP_THRESHOLD = 10.0
 """Length of a stall, in seconds, after which the host may be on another network."""

@@ -19,24 +19,29 @@ from collections.abc import Iterator, Sequence
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey, relayed_address
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import Detour, PacketReceived, Path, SendPacket
-from gossipchat.gossip.routing.directory import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.events import (
+    Detour,
+    PacketReceived,
+    Path,
+    SendPacket,
+)
+from gossipchat.cluster.routing.directory import (
     RELAY_COUNT,
     UNKNOWN_SITE,
     KnownNode,
     address_hash,
 )
-from gossipchat.gossip.routing.events import (
+from gossipchat.cluster.routing.events import (
     Effect,
     PassUp,
     Route,
     RouteKind,
     SendIfRoom,
 )
-from gossipchat.gossip.routing.state import CheckPath, RoutingState
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.routing.state import CheckPath, RoutingState
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.datagrams import (
     Datagram,
     DatagramMessage,
     DeliveryAnswer,
@@ -45,14 +50,14 @@ from gossipchat.gossip.wire.datagrams import (
     ReceiptQueryDatagram,
     SendIndirectly,
 )
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.wire.frames import (
     MAX_ROUTED_BYTES,
     MAX_ROUTED_PARTS,
     HopMessage,
     Routed,
     encode_frame,
 )
-from gossipchat.gossip.wire.memberlist import IndirectPing, Message, Ping
+from gossipchat.cluster.wire.memberlist import IndirectPing, Message, Ping
 
 TARGET_ROUTED_BYTES = 1100
 """Size at which a packet is split, so that it still fits the MTU once it is wrapped."""

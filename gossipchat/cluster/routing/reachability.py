@@ -18,30 +18,30 @@ from msgspec import Struct
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import Count, DeviceRoster, Notify
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.events import OpenStream, PersistCounter, Status
-from gossipchat.gossip.routing import relays
-from gossipchat.gossip.routing.directory import UNKNOWN_SITE, KnownNode, site_of
-from gossipchat.gossip.routing.events import (
+from gossipchat.cluster.effects import Count, DeviceRoster, Notify
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.events import OpenStream, PersistCounter, Status
+from gossipchat.cluster.routing import relays
+from gossipchat.cluster.routing.directory import UNKNOWN_SITE, KnownNode, site_of
+from gossipchat.cluster.routing.events import (
     Effect,
     PassUp,
     ReachabilityChanged,
     Reachable,
 )
-from gossipchat.gossip.routing.state import (
+from gossipchat.cluster.routing.state import (
     ReachabilityTest,
     ReplyFromTester,
     RoutingState,
     after,
 )
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     ReachabilityReply,
     decode_datagram,
     encode_datagram,
 )
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Message, Ping
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Message, Ping
 
 RELAYED_COUNTER = "relayed"
 """The name of the counter that persists whether this node needs relays."""

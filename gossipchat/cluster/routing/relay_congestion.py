@@ -17,19 +17,19 @@ likewise add no packet until an earlier one has left the network.
 """
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import OpenStream, RelayCongested
-from gossipchat.gossip.replication.events import Link
-from gossipchat.gossip.routing import paths
-from gossipchat.gossip.routing.directory import relay_id
-from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
-from gossipchat.gossip.routing.state import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.events import OpenStream, RelayCongested
+from gossipchat.cluster.replication.events import Link
+from gossipchat.cluster.routing import paths
+from gossipchat.cluster.routing.directory import relay_id
+from gossipchat.cluster.routing.events import Effect, PassUp, SendIfRoom
+from gossipchat.cluster.routing.state import (
     MAX_PENDING,
     LinkQuestion,
     RoutingState,
     after,
 )
-from gossipchat.gossip.wire.frames import LinkQuery
+from gossipchat.cluster.wire.frames import LinkQuery
 
 RESPONSE_SHARE = 0.6
 """Fraction of a TCP ping's timeout within which a relay should respond. That is longer

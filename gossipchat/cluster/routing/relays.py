@@ -12,13 +12,13 @@ from math import inf
 
 from gossipchat.base.backoff import backoff
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import CloseLink, Count, DevicesChanged, KeepLinks
-from gossipchat.gossip.membership.events import JoinClusterRequest
-from gossipchat.gossip.replication.events import Dial, Link, LinkOpened
-from gossipchat.gossip.routing.directory import RELAY_COUNT, KnownNode, relay_id
-from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
-from gossipchat.gossip.routing.state import DialHistory, OpenLink, RoutingState, after
-from gossipchat.gossip.wire.frames import Keepalive
+from gossipchat.cluster.effects import CloseLink, Count, DevicesChanged, KeepLinks
+from gossipchat.cluster.membership.events import JoinClusterRequest
+from gossipchat.cluster.replication.events import Dial, Link, LinkOpened
+from gossipchat.cluster.routing.directory import RELAY_COUNT, KnownNode, relay_id
+from gossipchat.cluster.routing.events import Effect, PassUp, SendIfRoom
+from gossipchat.cluster.routing.state import DialHistory, OpenLink, RoutingState, after
+from gossipchat.cluster.wire.frames import Keepalive
 
 REVIEW_DELAY = 0.02
 """Seconds for which changes to the member list are collected before the node recomputes

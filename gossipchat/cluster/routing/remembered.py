@@ -11,17 +11,17 @@ keeps out an attacker.
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.membership.events import (
     JoinClusterRequest,
     JoinFailed,
     OpenStream,
     StreamFailed,
 )
-from gossipchat.gossip.routing import reachability
-from gossipchat.gossip.routing.events import Effect, PassUp
-from gossipchat.gossip.routing.state import RoutingState
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Err, Message, Ping
+from gossipchat.cluster.routing import reachability
+from gossipchat.cluster.routing.events import Effect, PassUp
+from gossipchat.cluster.routing.state import RoutingState
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Err, Message, Ping
 
 
 class AddressCheck(Struct, frozen=True, eq=False):

@@ -15,13 +15,18 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import RELAYED_PREFIX_BYTES, Address
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import SendPacket, UserEventReceived
-from gossipchat.gossip.routing import paths
-from gossipchat.gossip.routing.events import Effect
-from gossipchat.gossip.routing.state import RoutingState, after
-from gossipchat.gossip.wire import memberlist, serf
-from gossipchat.gossip.wire.memberlist import Alive, IndirectPing, PushPull, UserMessage
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.events import SendPacket, UserEventReceived
+from gossipchat.cluster.routing import paths
+from gossipchat.cluster.routing.events import Effect
+from gossipchat.cluster.routing.state import RoutingState, after
+from gossipchat.cluster.wire import memberlist, serf
+from gossipchat.cluster.wire.memberlist import (
+    Alive,
+    IndirectPing,
+    PushPull,
+    UserMessage,
+)
 
 BRIDGE_FANOUT = 2
 """Number of agents, and of relayed members, to which each event is bridged. Each

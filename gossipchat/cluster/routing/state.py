@@ -12,22 +12,22 @@ from msgspec import Struct
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import Address, AuthorKey, relayed_address
-from gossipchat.gossip.effects import StartTimer
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import StartTimer
+from gossipchat.cluster.membership.events import (
     AddressChanged,
     CheckIdentity,
     OpenStream,
 )
-from gossipchat.gossip.replication.events import Link, LinkOpened
-from gossipchat.gossip.routing.directory import (
+from gossipchat.cluster.replication.events import Link, LinkOpened
+from gossipchat.cluster.routing.directory import (
     UNKNOWN_SITE,
     KnownNode,
     RouteDirectory,
     RouteTag,
     relay_id,
 )
-from gossipchat.gossip.routing.events import Effect, PassUp, Reachable
-from gossipchat.gossip.wire.frames import Routed
+from gossipchat.cluster.routing.events import Effect, PassUp, Reachable
+from gossipchat.cluster.wire.frames import Routed
 
 Args = TypeVarTuple("Args")
 

@@ -14,18 +14,18 @@ enough, because each kind of stream has an equivalent that needs no forwarding:
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import OpenStream, StreamFailed, SyncRequest
-from gossipchat.gossip.routing import paths, relays
-from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
-from gossipchat.gossip.routing.state import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.events import OpenStream, StreamFailed, SyncRequest
+from gossipchat.cluster.routing import paths, relays
+from gossipchat.cluster.routing.events import Effect, PassUp, SendIfRoom
+from gossipchat.cluster.routing.state import (
     MAX_PENDING,
     LinkQuestion,
     RoutingState,
     after,
 )
-from gossipchat.gossip.wire.frames import LinkQuery, LinkReport, StartPushPull
-from gossipchat.gossip.wire.memberlist import PushPull
+from gossipchat.cluster.wire.frames import LinkQuery, LinkReport, StartPushPull
+from gossipchat.cluster.wire.memberlist import PushPull
 
 QUERY_POINT = 0.6
 """Fraction of a TCP ping's timeout after which the relays are queried. By then the

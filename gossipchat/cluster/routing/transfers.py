@@ -4,15 +4,15 @@ from collections.abc import Iterator
 from math import inf
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.routing import relays
-from gossipchat.gossip.routing.state import RoutingState
+from gossipchat.cluster.routing import relays
+from gossipchat.cluster.routing.state import RoutingState
 
 
 class TransferRoutes:
     """
     Tells which members exist and how to reach them, from routing's state.
 
-    This implements ``gossip.transfers.search.Routes`` and
+    This implements ``cluster.transfers.search.Routes`` and
     ``chat.files.members.MemberView``.
     """
 

@@ -7,11 +7,11 @@ routed like those of a relayed member. A plain copy of each packet is still sent
 UDP, so the node returns to normal as soon as one gets through.
 """
 
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.routing import relays
-from gossipchat.gossip.routing.events import Effect, UdpChanged
-from gossipchat.gossip.routing.state import RoutingState, after
-from gossipchat.gossip.wire.memberlist import Ping
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.routing import relays
+from gossipchat.cluster.routing.events import Effect, UdpChanged
+from gossipchat.cluster.routing.state import RoutingState, after
+from gossipchat.cluster.wire.memberlist import Ping
 
 VERDICT_DELAY = 2.5
 """Seconds after a TCP ping within which some UDP packet must arrive. If the ping came

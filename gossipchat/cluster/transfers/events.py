@@ -7,11 +7,11 @@ from math import inf
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.membership.events import MemberSilent
-from gossipchat.gossip.transfers.path import TransferPath
-from gossipchat.gossip.wire.datagrams import SendDatagram
-from gossipchat.gossip.wire.frames import Frame
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.membership.events import MemberSilent
+from gossipchat.cluster.transfers.path import TransferPath
+from gossipchat.cluster.wire.datagrams import SendDatagram
+from gossipchat.cluster.wire.frames import Frame
 
 # --- The transport --------------------------------------------------------------------
 

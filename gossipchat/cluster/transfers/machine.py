@@ -18,12 +18,12 @@ from msgspec import Raw
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import Count, DevicesChanged, StartTimer, TimerFired
-from gossipchat.gossip.membership.events import MemberSilent, Status
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.transfers import events
-from gossipchat.gossip.transfers.events import Delivery, Effect, SendTransferFrame
-from gossipchat.gossip.transfers.messages import (
+from gossipchat.cluster.effects import Count, DevicesChanged, StartTimer, TimerFired
+from gossipchat.cluster.membership.events import MemberSilent, Status
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.transfers import events
+from gossipchat.cluster.transfers.events import Delivery, Effect, SendTransferFrame
+from gossipchat.cluster.transfers.messages import (
     PATH_TYPES,
     REQUESTS_TYPE,
     PathProbe,
@@ -35,22 +35,26 @@ from gossipchat.gossip.transfers.messages import (
     encode_message,
     type_of,
 )
-from gossipchat.gossip.transfers.path import TransferPath
-from gossipchat.gossip.transfers.search import (
+from gossipchat.cluster.transfers.path import TransferPath
+from gossipchat.cluster.transfers.search import (
     CALL_INTERVAL,
     PathSearches,
     Routes,
     WaitingMessage,
 )
-from gossipchat.gossip.transfers.window import (
+from gossipchat.cluster.transfers.window import (
     MESSAGE_OVERHEAD,
     MIN_SEGMENT_BYTES,
     PacedConnection,
     PauseEnded,
     SegmentSender,
 )
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram, TransferCall
-from gossipchat.gossip.wire.frames import SegmentAck, TransferSegment
+from gossipchat.cluster.wire.datagrams import (
+    DatagramMessage,
+    SendDatagram,
+    TransferCall,
+)
+from gossipchat.cluster.wire.frames import SegmentAck, TransferSegment
 
 MAX_CONNECTIONS = 256
 """Maximum number of transfer connections. At the limit, the connection that has been

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Raw, Struct
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.wire.frames import U63, Key
+from gossipchat.cluster.wire.frames import U63, Key
 
 T = TypeVar("T")
 

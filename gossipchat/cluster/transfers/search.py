@@ -21,9 +21,9 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct, field
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.membership.events import MemberSilent
-from gossipchat.gossip.transfers.events import DialTransfer, Effect, PathObstacle
-from gossipchat.gossip.wire.datagrams import SendDatagram, TransferCall
+from gossipchat.cluster.membership.events import MemberSilent
+from gossipchat.cluster.transfers.events import DialTransfer, Effect, PathObstacle
+from gossipchat.cluster.wire.datagrams import SendDatagram, TransferCall
 
 HOP_TIMEOUT = 4.0
 """Seconds after which an attempt to reach a member is abandoned for the next route:

@@ -25,10 +25,10 @@ from typing import NamedTuple
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import StartTimer
-from gossipchat.gossip.transfers.events import Effect, SendTransferFrame
-from gossipchat.gossip.transfers.messages import MAX_MESSAGE_BYTES
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.effects import StartTimer
+from gossipchat.cluster.transfers.events import Effect, SendTransferFrame
+from gossipchat.cluster.transfers.messages import MAX_MESSAGE_BYTES
+from gossipchat.cluster.wire.frames import (
     MAX_SEGMENT_BYTES,
     MAX_SEGMENT_PARTS,
     NONCE_BYTES,

@@ -12,7 +12,7 @@ Packet encryption shows that the sender has the cluster key, but the ``sender`` 
 not authenticated. Treat these messages as hints, never as authoritative.
 
 To add a message, define a class with an unused tag, add it to ``Datagram``, and list
-it among the types that a ``gossipchat.member.peer.Part`` receives.
+it among the types that a ``gossipchat.cluster.member.peer.Part`` receives.
 """
 
 from typing import Annotated
@@ -21,8 +21,8 @@ from msgspec import Meta, Struct
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey, FeedId
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.frames import (
     U63,
     ArrayMessage,
     FeedRanges,
@@ -104,7 +104,7 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
 
 
 class TypingDatagram(ArrayMessage, frozen=True, tag=5):
-    """An encrypted typing indicator. See ``chat.delivery.typing_hints``."""
+    """An encrypted typing indicator. See ``chat.protocol.delivery``."""
 
     box: Annotated[bytes, Meta(max_length=512)]
     """The signed hint, sealed for the recipient."""

@@ -27,7 +27,7 @@ from msgspec import Meta, Struct
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES, check_array_lengths
+from gossipchat.cluster.wire.go_codec import MAX_NAME_BYTES, check_array_lengths
 
 LENGTH_BYTES = 4
 
@@ -649,7 +649,7 @@ RowKey = Annotated[str, Meta(min_length=1, max_length=MAX_KEY_BYTES)]
 
 
 class Row(ArrayMessage, frozen=True, gc=False):
-    """The latest known write of one key. See ``gossipchat.gossip.kv.rows``."""
+    """The latest known write of one key. See ``gossipchat.cluster.kv.rows``."""
 
     key: RowKey
     value: Annotated[bytes, Meta(max_length=MAX_VALUE_BYTES)] | None
@@ -698,7 +698,7 @@ def _fits_in_utf8(text: str, max_bytes: int) -> bool:
 
 
 class StoreCopy(ArrayMessage, frozen=True):
-    """The rows that some member has offered. See ``gossipchat.gossip.kv.copies``."""
+    """The rows that some member has offered. See ``gossipchat.cluster.kv.copies``."""
 
     hash: Annotated[int, Meta(ge=0)]
     """The XOR of the rows' fingerprints."""

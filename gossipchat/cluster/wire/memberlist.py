@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import datagrams
-from gossipchat.gossip.wire import go_codec as go
-from gossipchat.gossip.wire.datagrams import DatagramMessage
-from gossipchat.gossip.wire.go_codec import (
+from gossipchat.cluster.wire import datagrams
+from gossipchat.cluster.wire import go_codec as go
+from gossipchat.cluster.wire.datagrams import DatagramMessage
+from gossipchat.cluster.wire.go_codec import (
     ADDRESS,
     NAME,
     U32,

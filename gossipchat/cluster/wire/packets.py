@@ -19,10 +19,10 @@ from typing import NamedTuple
 from zlib import crc32
 
 from gossipchat.base.errors import ConfigError, DecodeError, UsageError
-from gossipchat.gossip.wire import go_codec as go
-from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.gossip.wire.lzw import lzw_decompress
-from gossipchat.gossip.wire.memberlist import Message, ProbeMessage, decode
+from gossipchat.cluster.wire import go_codec as go
+from gossipchat.cluster.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.cluster.wire.lzw import lzw_decompress
+from gossipchat.cluster.wire.memberlist import Message, ProbeMessage, decode
 
 MAX_DATAGRAM_BYTES = 65_507
 """The largest UDP payload that IPv4 can carry."""

@@ -19,8 +19,8 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import go_codec as go
-from gossipchat.gossip.wire.go_codec import (
+from gossipchat.cluster.wire import go_codec as go
+from gossipchat.cluster.wire.go_codec import (
     NAME,
     TEXT,
     U32,
@@ -29,7 +29,7 @@ from gossipchat.gossip.wire.go_codec import (
     GoType,
     Payload,
 )
-from gossipchat.gossip.wire.memberlist import MAX_META_BYTES, MAX_NODES, USER, Vsn
+from gossipchat.cluster.wire.memberlist import MAX_META_BYTES, MAX_NODES, USER, Vsn
 
 ACK_FLAG = 1
 """In a query, this flag requests acks. In a response, it marks an ack."""

@@ -19,11 +19,11 @@ import msgpack
 
 from gossipchat.base.errors import DecodeError, KeyMismatchError, UsageError
 from gossipchat.base.memory import cache_per_member, text_size
-from gossipchat.gossip.wire import go_codec as go
-from gossipchat.gossip.wire import memberlist, packets
-from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.gossip.wire.lzw import lzw_decompress
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire import go_codec as go
+from gossipchat.cluster.wire import memberlist, packets
+from gossipchat.cluster.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.cluster.wire.lzw import lzw_decompress
+from gossipchat.cluster.wire.memberlist import (
     MAX_NODES,
     USER,
     Message,
@@ -31,7 +31,7 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     UserMessage,
 )
-from gossipchat.gossip.wire.packets import COMPRESS
+from gossipchat.cluster.wire.packets import COMPRESS
 
 MAX_STREAM_BYTES = 8 * 1024 * 1024
 """Maximum size of a message as it is received. memberlist allows 20 MiB, but

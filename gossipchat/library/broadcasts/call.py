@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import PartialBroadcastError
-from gossipchat.library.futures import LockFreeFuture
 from gossipchat.library.public_errors import public_error
+from gossipchat.library.threads.futures import LockFreeFuture
 
 
 class BroadcastCall(Struct, kw_only=True, eq=False):

@@ -20,34 +20,18 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.types import SortPosition
 from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
-from gossipchat.chat.core.events import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.durable_log.appender import Appender
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.protocol.core.events import (
     AcceptLoss,
     AskForReceipts,
     BroadcastRequest,
     DeliverBroadcasts,
     LossReported,
 )
-from gossipchat.gossip.replication.events import JoinReported
-from gossipchat.library.argument_checks import check_since
-from gossipchat.library.broadcast_message import BroadcastMessage, is_gap
-from gossipchat.library.broadcast_queue import CallQueue
-from gossipchat.library.waits import Wait
-from gossipchat.member.async_utils import (
-    Signal,
-    Unsubscribe,
-    Watchers,
-    deferred,
-    poll_until,
-)
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.driver import SETTLE_TIMEOUT
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.durable_log.appender import Appender
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.storage.engine import database
-from gossipchat.storage.messages.broadcasts import (
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.messages.broadcasts import (
     BroadcastPage,
     BroadcastTable,
     KnownLosses,
@@ -58,6 +42,22 @@ from gossipchat.storage.messages.broadcasts import (
     read_broadcasts,
     read_recent_history,
 )
+from gossipchat.cluster.member.async_utils import (
+    Signal,
+    Unsubscribe,
+    Watchers,
+    deferred,
+    poll_until,
+)
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.driver import SETTLE_TIMEOUT
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.replication.events import JoinReported
+from gossipchat.library.argument_checks import check_since
+from gossipchat.library.broadcasts.message import BroadcastMessage, is_gap
+from gossipchat.library.broadcasts.queue import CallQueue
+from gossipchat.library.broadcasts.waits import Wait
 
 MAX_JOIN_WAIT = 2.0
 """Seconds after the start for which broadcasts wait for a seed's response. A seed that

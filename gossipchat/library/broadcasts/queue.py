@@ -18,14 +18,17 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import RefusedError, UnfinishedRequestError, UsageError
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.events import BroadcastRequest
-from gossipchat.chat.delivery.drafts import check_broadcast_size
-from gossipchat.chat.delivery.outgoing import MAX_BATCH_BODY_BYTES, MAX_WAITING_BYTES
 from gossipchat.chat.model.entries import MAX_BROADCASTS_PER_ENTRY
-from gossipchat.library.broadcast_call import BroadcastCall, finish_calls
+from gossipchat.chat.node.services.durable_log.appender import Appender
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core.events import BroadcastRequest
+from gossipchat.chat.protocol.delivery.drafts import check_broadcast_size
+from gossipchat.chat.protocol.delivery.outgoing import (
+    MAX_BATCH_BODY_BYTES,
+    MAX_WAITING_BYTES,
+)
+from gossipchat.library.broadcasts.call import BroadcastCall, finish_calls
 from gossipchat.library.public_errors import STOPPED
-from gossipchat.node.services.durable_log.appender import Appender
 
 MAX_UNCOUNTED_CALLS = 512
 """Number of calls during one write beyond which the member's thread is woken after all,

@@ -15,20 +15,20 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.base.wording import join_with_and
-from gossipchat.chat.core.events import AskForReceipts, ReportExpired
-from gossipchat.gossip.log.ranges import Ranges
-from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
-from gossipchat.gossip.replication.events import CompareLogs
-from gossipchat.library.public_errors import STOPPED
-from gossipchat.member.async_utils import POLL_INTERVAL
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.storage.messages.broadcasts import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.protocol.core.events import AskForReceipts, ReportExpired
+from gossipchat.chat.storage.messages.broadcasts import (
     last_readable_position,
     last_waiting_broadcast,
 )
+from gossipchat.cluster.log.ranges import Ranges
+from gossipchat.cluster.member.async_utils import POLL_INTERVAL
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, Status
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, KIND_TAG
+from gossipchat.cluster.replication.events import CompareLogs
+from gossipchat.library.public_errors import STOPPED
 
 COMPARISON_INTERVAL = 0.2
 """Seconds between comparisons, while every neighbor is still fetching."""

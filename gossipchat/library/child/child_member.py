@@ -15,10 +15,14 @@ from twisted.logger import Logger, LogLevel
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError, SlowConsumerError
-from gossipchat.gossip.requests.events import Call, CallResult, CancelCall
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
+from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.requests import OnResult
+from gossipchat.cluster.requests.events import Call, CallResult, CancelCall
 from gossipchat.library.argument_checks import check_since
-from gossipchat.library.broadcast_call import BroadcastCall, finish_calls
-from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.library.broadcasts.call import BroadcastCall, finish_calls
+from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.child import messages
 from gossipchat.library.child.child_lifecycle import ChildLifecycle
 from gossipchat.library.child.child_store import ChildStore
@@ -26,19 +30,15 @@ from gossipchat.library.child.child_tasks import ChildTasks, WhenResponsive
 from gossipchat.library.child.link import ChildLink
 from gossipchat.library.child.messages import Answer, ErrorRecord, Question
 from gossipchat.library.child.process import check_can_start_child
-from gossipchat.library.futures import LockFreeFuture
-from gossipchat.library.member_thread import is_member_thread
-from gossipchat.library.member_view import CandidateUpdate, ProgramView
+from gossipchat.library.keys.member_view import CandidateUpdate, ProgramView
 from gossipchat.library.operations import Operations, require_log
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.public_errors import deferred_api
 from gossipchat.library.stages import LifeStage
 from gossipchat.library.store_operations import LoadedStore, StoreOperations
 from gossipchat.library.subscriptions import ITEMS_DROPPED, PagedSource
-from gossipchat.member.async_utils import Unsubscribe, Watchers
-from gossipchat.member.changes import UserEvent
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.requests import OnResult
+from gossipchat.library.threads.futures import LockFreeFuture
+from gossipchat.library.threads.member_thread import is_member_thread
 
 log = Logger()
 

@@ -2,12 +2,12 @@
 
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import FOREVER
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.member.async_utils import CoalescedCall
+from gossipchat.cluster.member.kv_watch import StoreReader
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.wire.frames import FOREVER
 from gossipchat.library.child.messages import RowsReport
-from gossipchat.member.async_utils import CoalescedCall
-from gossipchat.member.kv_watch import StoreReader
-from gossipchat.member.net.connections import wall_ms
 
 MAX_EXPIRY_WAIT = 1.0
 """Seconds between looks at the wall clock, which may jump, while a value can expire."""

@@ -3,8 +3,8 @@
 import time
 from collections.abc import Callable
 
-from gossipchat.gossip.requests.events import Task
-from gossipchat.gossip.requests.messages import RequestOutcome
+from gossipchat.cluster.requests.events import Task
+from gossipchat.cluster.requests.messages import RequestOutcome
 from gossipchat.library.child.link import ChildLink
 from gossipchat.library.child.messages import (
     EndTask,

@@ -35,7 +35,7 @@ from gossipchat.library.child.sockets import (
     PrivateStream,
     try_datagram,
 )
-from gossipchat.library.futures import (
+from gossipchat.library.threads.futures import (
     INTERRUPT_CHECK_INTERVAL,
     LockFreeFuture,
     wait_for_result,

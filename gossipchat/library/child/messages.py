@@ -15,14 +15,14 @@ from msgspec import Struct
 
 from gossipchat.base import errors
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.events import Member
-from gossipchat.gossip.requests.events import Call, Task
-from gossipchat.gossip.requests.messages import RequestOutcome
-from gossipchat.gossip.wire.frames import Row
-from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.cluster.member.changes import Change, UserEvent
+from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.requests.events import Call, Task
+from gossipchat.cluster.requests.messages import RequestOutcome
+from gossipchat.cluster.wire.frames import Row
+from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.stages import LifeStage
-from gossipchat.member.changes import Change, UserEvent
 
 T = TypeVar("T")
 

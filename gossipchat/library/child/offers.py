@@ -12,11 +12,11 @@ from itertools import count
 from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.gossip.requests.events import Task
-from gossipchat.gossip.requests.messages import RequestOutcome, encode_reason
+from gossipchat.cluster.member.async_utils import CoalescedCall
+from gossipchat.cluster.requests.events import Task
+from gossipchat.cluster.requests.messages import RequestOutcome, encode_reason
 from gossipchat.library.child import messages
 from gossipchat.library.local_tasks import LocalTasks
-from gossipchat.member.async_utils import CoalescedCall
 
 CHECK_INTERVAL = 0.5
 """Seconds between checks of the program, while it has tasks."""

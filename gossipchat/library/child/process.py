@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO, cast
 
 from gossipchat.base.errors import GossipChatError, UsageError
-from gossipchat.library.python_logging import LOGGER_NAME
+from gossipchat.library.threads.python_logging import LOGGER_NAME
 
 IGNORED_SIGNALS = ("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 """A terminal or a service manager sends these to every process of the program. Only the

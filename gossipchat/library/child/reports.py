@@ -11,16 +11,16 @@ from typing import Any
 from twisted.logger import LogEvent, LogLevel, formatEvent
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.membership.events import Member
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.member.async_utils import CoalescedCall
+from gossipchat.cluster.membership.events import Member
 from gossipchat.library.child import messages
 from gossipchat.library.child.messages import ToProgram, encode_message
 from gossipchat.library.child.sockets import PrivateStream, exit_on_error
+from gossipchat.library.keys.member_view import CandidateUpdate
 from gossipchat.library.local_member import LocalMember
-from gossipchat.library.member_view import CandidateUpdate
-from gossipchat.library.python_logging import is_for_program
 from gossipchat.library.subscriptions import MAX_UNREAD_BYTES
-from gossipchat.member.async_utils import CoalescedCall
+from gossipchat.library.threads.python_logging import is_for_program
 
 _NEWS = (
     messages.CandidatesReport,

@@ -16,7 +16,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from gossipchat.base.errors import GossipChatError, PartialBroadcastError
-from gossipchat.library.broadcast_call import BroadcastCall
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.child import messages
 from gossipchat.library.child.messages import Answer, Ask, ErrorRecord, ToChild
 from gossipchat.library.child.offers import TaskOffers
@@ -28,12 +29,11 @@ from gossipchat.library.child.sockets import (
     exit_on_error,
     try_datagram,
 )
-from gossipchat.library.futures import LockFreeFuture
 from gossipchat.library.local_member import LocalMember
-from gossipchat.library.member_thread import PrivateReactor
 from gossipchat.library.operations import require_log
 from gossipchat.library.store_operations import LoadedStore
-from gossipchat.member.async_utils import Unsubscribe
+from gossipchat.library.threads.futures import LockFreeFuture
+from gossipchat.library.threads.member_thread import PrivateReactor
 
 log = Logger()
 

@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 from gossipchat.base.rendezvous import score
 from gossipchat.base.types import NodeName
-from gossipchat.library.hashing import encode_key, encode_text
+from gossipchat.library.keys.hashing import encode_key, encode_text
 
 Key = TypeVar("Key", bound=str | bytes)
 

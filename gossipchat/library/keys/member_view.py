@@ -9,7 +9,15 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.async_utils import Watchers
+from gossipchat.cluster.member.changes import (
+    Change,
+    ChangeKind,
+    ChangeTracker,
+    MemberReaped,
+)
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import (
     DeclaredDead,
     LeaveIntentChanged,
     ListChange,
@@ -19,14 +27,11 @@ from gossipchat.gossip.membership.events import (
     NameChanged,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.library.keys.owners import Owners
 from gossipchat.library.lifecycle import Lifecycle
-from gossipchat.library.owners import Owners
 from gossipchat.library.public_errors import from_library
 from gossipchat.library.stages import BaseLifecycle, LifeStage
-from gossipchat.member.async_utils import Watchers
-from gossipchat.member.changes import Change, ChangeKind, ChangeTracker, MemberReaped
-from gossipchat.member.running import RunningMember
 
 
 class CandidateUpdate(Struct, kw_only=True):

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 
 from gossipchat.base.rendezvous import score
 from gossipchat.base.types import NodeName
-from gossipchat.library.hashing import encode_text
+from gossipchat.library.keys.hashing import encode_text
 
 K = TypeVar("K")
 V = TypeVar("V")

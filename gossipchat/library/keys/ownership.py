@@ -6,10 +6,10 @@ from typing import Any, Generic
 
 from msgspec import Struct
 
-from gossipchat.library.followed_keys import FollowedKeys, Key
-from gossipchat.library.member_view import CandidateUpdate, ProgramView
+from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, Watchers
+from gossipchat.library.keys.followed_keys import FollowedKeys, Key
+from gossipchat.library.keys.member_view import CandidateUpdate, ProgramView
 from gossipchat.library.stages import BaseLifecycle
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers
 
 
 class OwnershipChange(Struct, Generic[Key], frozen=True):

@@ -28,10 +28,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import ForkedError, UsageError
-from gossipchat.library.exit_status import is_multiprocessing_worker
-from gossipchat.library.futures import LockFreeFuture
+from gossipchat.cluster.member.driver import use_monotonic_clock
 from gossipchat.library.public_errors import STOPPED
-from gossipchat.member.driver import use_monotonic_clock
+from gossipchat.library.threads.exit_status import is_multiprocessing_worker
+from gossipchat.library.threads.futures import LockFreeFuture
 
 # Unlike epoll, these two keep no state in the kernel that a fork would share. Twisted
 # does not support poll on macOS.

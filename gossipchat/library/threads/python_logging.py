@@ -11,7 +11,7 @@ from typing import Any
 
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
 
-from gossipchat.library.member_thread import is_member_thread
+from gossipchat.library.threads.member_thread import is_member_thread
 
 LOGGER_NAME = "gossipchat"
 

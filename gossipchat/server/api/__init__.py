@@ -1,7 +1,6 @@
 """
-A way into the cluster and the chat: the node's side of the client API.
+The node's side of the client API, whose requests ``gossipchat.api`` declares.
 
-``requests`` declares the requests, ``handlers`` carries them out, and ``slash`` has the
-slash commands. Start reading at ``dispatch``. The protocol is documented in
-docs/reference/api.md.
+``handlers`` carries them out, and ``slash`` has the slash commands. Start reading at
+``dispatch``. The protocol is documented in docs/reference/api.md.
 """

@@ -6,23 +6,23 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 
 from gossipchat.api import schema
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.message_streams import MessageTotals
-from gossipchat.api.uploads import IncomingFile, UploadRegistry
 from gossipchat.base.errors import RefusedError, as_refusal
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.member.monitoring.warning_list import WarningReader
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.messaging.outage_history import THIS_DEVICE
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.node.services.people.directory import OnlineSession
-from gossipchat.node.services.people.server_names import server_names
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import Thread
-from gossipchat.team.person import Person, PersonId
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.messaging.outage_history import THIS_DEVICE
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.chat.node.services.people.directory import OnlineSession
+from gossipchat.chat.node.services.people.server_names import server_names
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import Thread
+from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.cluster.member.monitoring.warning_list import WarningReader
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.message_streams import MessageTotals
+from gossipchat.server.api.uploads import IncomingFile, UploadRegistry
 
 
 class Caller(ClusterCaller):

@@ -9,17 +9,17 @@ from twisted.internet.abstract import FileDescriptor
 from twisted.python.failure import Failure
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.connection import ApiConnection
-from gossipchat.api.dispatch import HasRights
-from gossipchat.api.handlers import cluster
-from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.turns import Pacer
-from gossipchat.api.uploads import IncomingFile, UploadRegistry
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.connection import ApiConnection
+from gossipchat.server.api.dispatch import HasRights
+from gossipchat.server.api.handlers import cluster
+from gossipchat.server.api.message_streams import MessageTotals
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.api.uploads import IncomingFile, UploadRegistry
 
 UPLOAD_READ_BYTES = 256 * 1024
 """Size of the reads during an upload. Each takes a turn of the reactor."""
@@ -137,6 +137,6 @@ class _ChatRequests:
         """Carry out a request, and return what its handler returns."""
         if name in cluster.HANDLERS:
             return cluster.HANDLERS.dispatch(caller, name, fields)
-        from gossipchat.api.chat_handlers import HANDLERS
+        from gossipchat.server.api.chat_handlers import HANDLERS
 
         return HANDLERS.dispatch(caller, name, fields)

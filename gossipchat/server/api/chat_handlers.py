@@ -1,7 +1,7 @@
 """The handlers of a node that has chat."""
 
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers import (
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers import (
     cluster,
     conversations,
     export,
@@ -16,7 +16,7 @@ from gossipchat.api.handlers import (
     team,
     webhooks,
 )
-from gossipchat.api.slash import typed_input
+from gossipchat.server.api.slash import typed_input
 
 HANDLERS = Handlers(
     cluster.HANDLERS,

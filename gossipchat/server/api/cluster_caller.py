@@ -11,15 +11,15 @@ from gossipchat.api.requests.base import Access
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.outages import WarningNotice
 from gossipchat.base.status import NodeStatus
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.monitoring.notices import PAUSE, Notices
-from gossipchat.member.monitoring.warning_list import WarningReader
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.monitoring.notices import PAUSE, Notices
+from gossipchat.cluster.member.monitoring.warning_list import WarningReader
+from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:
-    from gossipchat.node.services.team.enrollment import Enrollment
-    from gossipchat.node.services.team.invites import InviteManager
-    from gossipchat.team.person import Person
+    from gossipchat.chat.node.services.team.enrollment import Enrollment
+    from gossipchat.chat.node.services.team.invites import InviteManager
+    from gossipchat.chat.team.person import Person
 
 
 class InviteServices(Protocol):

@@ -28,8 +28,6 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from gossipchat import __version__
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.dispatch import RequestDispatcher
 from gossipchat.api.protocol import (
     API_VERSION,
     BORROWED_ERROR_KINDS,
@@ -39,8 +37,6 @@ from gossipchat.api.protocol import (
 )
 from gossipchat.api.requests.base import MAX_NUMBER, Access, Result
 from gossipchat.api.requests.cluster import Greeting
-from gossipchat.api.streams import ItemStream
-from gossipchat.api.turns import Pacer
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import (
     GossipChatError,
@@ -50,6 +46,10 @@ from gossipchat.base.errors import (
     RequestLostError,
     UsageError,
 )
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.dispatch import RequestDispatcher
+from gossipchat.server.api.streams import ItemStream
+from gossipchat.server.api.turns import Pacer
 
 log = Logger()
 

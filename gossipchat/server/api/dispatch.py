@@ -10,7 +10,7 @@ import msgspec
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests.base import Access, Request
 from gossipchat.base.errors import UnsupportedError, UsageError, short_repr
-from gossipchat.member.config.settings import is_valid_unicode
+from gossipchat.cluster.member.config.settings import is_valid_unicode
 
 Handler = Callable[[Any, Any], Any]
 HandlerT = TypeVar("HandlerT", bound=Handler)

@@ -8,9 +8,9 @@ import socket
 from msgspec.structs import replace
 
 from gossipchat.api.schema import IrcSettingsInfo
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.team.person import Person
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.team.person import Person
+from gossipchat.cluster.member.config.settings import is_loopback
 
 MENTION_LABEL = "[mentions {nick}]"
 """Starts a message that mentions its reader. Most clients highlight any line that has

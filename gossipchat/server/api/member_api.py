@@ -3,17 +3,17 @@
 from collections.abc import Callable
 from typing import Any
 
-from gossipchat.api.cluster_caller import ClusterCaller, InviteServices
-from gossipchat.api.connection import ApiConnection
-from gossipchat.api.dispatch import Handlers, HasRights
-from gossipchat.api.handlers import cluster, key_value, remote_calls
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests import invites as invite_requests
 from gossipchat.api.requests.base import Request
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.api.cluster_caller import ClusterCaller, InviteServices
+from gossipchat.server.api.connection import ApiConnection
+from gossipchat.server.api.dispatch import Handlers, HasRights
+from gossipchat.server.api.handlers import cluster, key_value, remote_calls
+from gossipchat.server.api.turns import Pacer
 
 NO_CHAT = (
     "chat is disabled because this node was started with --no-chat; use another node,"
@@ -57,6 +57,6 @@ class MemberApi:
         if name not in INVITE_REQUESTS:
             raise RefusedError(NO_CHAT)
         # A node that has nothing to do with a team never loads the code for one.
-        from gossipchat.api.handlers import invites
+        from gossipchat.server.api.handlers import invites
 
         return invites.HANDLERS.dispatch(caller, name, fields)

@@ -10,9 +10,7 @@ from typing import Any, Protocol
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from gossipchat.api.schema import Result
-from gossipchat.api.streams import ItemStream
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import (
@@ -21,7 +19,9 @@ from gossipchat.chat.model.message import (
     ExpiryNotice,
     StreamPosition,
 )
-from gossipchat.member.async_utils import Unsubscribe, deferred
+from gossipchat.chat.protocol.core.events import DeliverNews
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
+from gossipchat.server.api.streams import ItemStream
 
 PAGE_SIZE = 128
 """Number of messages that a ``Tail`` reads from the database at a time."""

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import (
     Addition,
@@ -41,13 +41,13 @@ from gossipchat.chat.model.replies import (
     ThreadSummary,
 )
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
-from gossipchat.node.services.attachments.file_links import FileLink
-from gossipchat.node.services.messaging.outages import OutageLog
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.messaging.threads import ListedThread
-from gossipchat.node.times import iso_time
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.attachments.file_links import FileLink
+from gossipchat.chat.node.services.messaging.outages import OutageLog
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.threads import ListedThread
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.api.caller import Caller
 
 MAX_TARGET_DEPTH = 2
 """Maximum number of ``target`` references that lead to the original message. In the

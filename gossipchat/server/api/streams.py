@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from gossipchat.api.requests.base import Result
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError
-from gossipchat.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.async_utils import Unsubscribe
 
 Item = TypeVar("Item")
 

@@ -25,10 +25,14 @@ from msgspec import Meta, Struct
 from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.system.processes import shell_command
 from gossipchat.base.types import DEFAULT_PORT, Address
-from gossipchat.member.config.options import HostPort
-from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
-from gossipchat.member.local_address import private_host
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.member.config.options import HostPort
+from gossipchat.cluster.member.config.settings import (
+    ALL_INTERFACES,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.cluster.member.local_address import private_host
+from gossipchat.cluster.member.net.addresses import (
     Resolver,
     canonical_ip,
     is_ipv6_only,
@@ -37,9 +41,9 @@ from gossipchat.member.net.addresses import (
     resolve_seeds,
     udp_socket,
 )
-from gossipchat.member.net.trust import is_private
-from gossipchat.member.protection import require_trusted_seed
-from gossipchat.member.state_files import StateFiles
+from gossipchat.cluster.member.net.trust import is_private
+from gossipchat.cluster.member.protection import require_trusted_seed
+from gossipchat.cluster.member.state_files import StateFiles
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")
 

@@ -17,18 +17,18 @@ from gossipchat.base.system.directories import (
 )
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.system.sockets import MAX_SOCKET_PATH_BYTES
-from gossipchat.member.config.checks import parse_check
-from gossipchat.member.config.options import NodeOption, OptionGroup, parse_path
-from gossipchat.member.config.settings import (
+from gossipchat.chat.team.identity.handles import validate_handle
+from gossipchat.cluster.member.config.checks import parse_check
+from gossipchat.cluster.member.config.options import NodeOption, OptionGroup, parse_path
+from gossipchat.cluster.member.config.settings import (
     ALL_INTERFACES,
     KEYED_OPTIONS,
     OPTIONS,
     TABLES,
     NodeSettings,
 )
-from gossipchat.member.net.config import ProxyConfig
-from gossipchat.member.state_files import read_file
-from gossipchat.team.identity.handles import validate_handle
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.state_files import read_file
 
 if TYPE_CHECKING:
     pass
@@ -166,7 +166,7 @@ def _format_options(command_line: Mapping[str, Any]) -> Iterator[str]:
 
 def _server_defaults() -> dict[str, Any]:
     # The import is deferred so that --help and usage errors are fast.
-    from gossipchat.member.net.addresses import has_dual_stack, is_ipv6_only
+    from gossipchat.cluster.member.net.addresses import has_dual_stack, is_ipv6_only
 
     listen = "[::]" if has_dual_stack() or is_ipv6_only() else ALL_INTERFACES
     return {"listen": listen, "irc": "none"}

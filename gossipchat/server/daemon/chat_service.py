@@ -1,17 +1,17 @@
 """The Twisted service that runs a node with chat."""
 
-from gossipchat.daemon.next_steps import client_command, next_steps
-from gossipchat.daemon.service import MemberService
-from gossipchat.member.async_utils import CoalescedCall
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.saved_state import MemberStorage
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.machines import find_team, team_of
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.team.enrollment import OwnerServices
-from gossipchat.node.services.team.new_server import NewServer
-from gossipchat.node.services.team.services import TeamServices
-from gossipchat.team.person import PersonKind
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.machines import find_team, team_of
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.team.enrollment import OwnerServices
+from gossipchat.chat.node.services.team.new_server import NewServer
+from gossipchat.chat.node.services.team.services import TeamServices
+from gossipchat.chat.team.person import PersonKind
+from gossipchat.cluster.member.async_utils import CoalescedCall
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.saved_state import MemberStorage
+from gossipchat.server.daemon.next_steps import client_command, next_steps
+from gossipchat.server.daemon.service import MemberService
 
 CODE_REPEAT_DELAY = 3.0
 """Seconds for which log lines may follow a server's code before it is shown again."""

@@ -17,13 +17,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from gossipchat.base.status import CheckStatus
-from gossipchat.daemon.event_handlers import HandlerProcess, command_environment
-from gossipchat.gossip.membership.events import TagsRequest
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.config.checks import TagCheck
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.monitoring.log_events import escape_unprintable
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.config.checks import TagCheck
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.monitoring.log_events import escape_unprintable
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import TagsRequest
+from gossipchat.server.daemon.event_handlers import HandlerProcess, command_environment
 
 log = Logger()
 

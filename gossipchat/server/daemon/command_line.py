@@ -1,7 +1,7 @@
 """
 Parse a node's command line, and describe it for ``--help``.
 
-The options are declared in ``gossipchat.member.config.settings``.
+The options are declared in ``gossipchat.cluster.member.config.settings``.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from gossipchat.base.system.directories import (
 )
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.types import Address
-from gossipchat.daemon import pid_file
-from gossipchat.daemon.build_settings import (
+from gossipchat.cluster.member.config.options import NodeOption, OptionGroup, parse_path
+from gossipchat.cluster.member.config.settings import (
+    NodeSettings,
+)
+from gossipchat.server.daemon import pid_file
+from gossipchat.server.daemon.build_settings import (
     COMMAND_LINE_OPTIONS,
     OPTIONS_BY_NAME,
     PATH_OPTIONS,
     ConfigFileError,
     as_list,
     build_settings,
-)
-from gossipchat.member.config.options import NodeOption, OptionGroup, parse_path
-from gossipchat.member.config.settings import (
-    NodeSettings,
 )
 
 if TYPE_CHECKING:
@@ -215,7 +215,7 @@ class NodeOptions(usage.Options):
             return settings
 
         # Most nodes have no configuration file, and start sooner without the parsers.
-        from gossipchat.member.config.files import read_config_files
+        from gossipchat.cluster.member.config.files import read_config_files
 
         files = [Path(os.path.expanduser(path)) for path in as_list(config)]
         build = partial(build_settings, command_line)

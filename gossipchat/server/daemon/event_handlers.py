@@ -26,25 +26,25 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import MIB, MemoryCap, text_size
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
 from gossipchat.base.system.processes import CALLERS_ENV_VAR
-from gossipchat.gossip.membership.events import Member, QueryReceived
-from gossipchat.gossip.requests.events import Task, TaskFinished
-from gossipchat.gossip.requests.messages import (
-    MAX_PAYLOAD_BYTES,
-    RequestOutcome,
-    encode_reason,
-)
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.changes import (
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.changes import (
     MEMBER_EVENTS,
     Change,
     ChangeKind,
     MemberReaped,
     UserEvent,
 )
-from gossipchat.member.config.settings import EventHandler
-from gossipchat.member.monitoring.log_events import escape_unprintable
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.config.settings import EventHandler
+from gossipchat.cluster.member.monitoring.log_events import escape_unprintable
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, QueryReceived
+from gossipchat.cluster.requests.events import Task, TaskFinished
+from gossipchat.cluster.requests.messages import (
+    MAX_PAYLOAD_BYTES,
+    RequestOutcome,
+    encode_reason,
+)
 
 log = Logger()
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from gossipchat.base.warnings import INSTALLATION_CHANGED, Problem
 
-VERSION_FILE = Path(__file__).parents[1] / "VERSION"
+VERSION_FILE = Path(__file__).parents[2] / "VERSION"
 
 
 class Installation:

@@ -9,13 +9,17 @@ from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.directories import default_data_dir
 from gossipchat.base.system.processes import shell_command
 from gossipchat.base.types import Address
-from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
-from gossipchat.member.local_address import private_host
-from gossipchat.member.net.addresses import choose_advertise_address
-from gossipchat.member.net.trust import is_private
-from gossipchat.member.running import RunningMember
-from gossipchat.node.datadir.auto_listen import may_be_remote
-from gossipchat.node.machines import find_team
+from gossipchat.chat.node.machines import find_team
+from gossipchat.cluster.member.config.settings import (
+    ALL_INTERFACES,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.cluster.member.local_address import private_host
+from gossipchat.cluster.member.net.addresses import choose_advertise_address
+from gossipchat.cluster.member.net.trust import is_private
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.daemon.auto_listen import may_be_remote
 
 
 def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:

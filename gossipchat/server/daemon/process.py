@@ -35,8 +35,8 @@ from gossipchat.base.system.signals import (
     catch_signals,
 )
 from gossipchat.base.system.streams import has_terminal
-from gossipchat.daemon.pid_file import lock_pid_file
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.daemon.pid_file import lock_pid_file
 
 log = Logger()
 

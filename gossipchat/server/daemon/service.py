@@ -35,41 +35,41 @@ from gossipchat.base.system.data_files import ENCRYPT_KEY_FILE, KEYRING_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
-from gossipchat.daemon.checks import Checks
-from gossipchat.daemon.event_handlers import EventHandlers
-from gossipchat.daemon.installation import Installation
-from gossipchat.daemon.next_steps import next_steps
-from gossipchat.daemon.process import ProcessControl, notify_systemd
-from gossipchat.member.async_utils import CoalescedCall, deferred
-from gossipchat.member.changes import Change, ChangeKind
-from gossipchat.member.config.settings import (
+from gossipchat.chat.node.datadir.data_switch import finish_switch
+from gossipchat.chat.node.machines import find_team
+from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
+from gossipchat.cluster.member.changes import Change, ChangeKind
+from gossipchat.cluster.member.config.settings import (
     ALL_INTERFACES,
     NodeSettings,
     is_in_team,
     is_loopback,
 )
-from gossipchat.member.data_dir import create_keyring, read_keyring
-from gossipchat.member.local_address import guess_address
-from gossipchat.member.monitoring.log_events import LogOutput, log_details
-from gossipchat.member.net.addresses import resolve_local_addresses
-from gossipchat.member.net.config import ProxyConfig
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
-from gossipchat.member.saved_state import MemberFileStorage, MemberStorage
-from gossipchat.member.state_files import write_file
-from gossipchat.member.team import TeamMembership
-from gossipchat.node.datadir.auto_listen import (
+from gossipchat.cluster.member.data_dir import create_keyring, read_keyring
+from gossipchat.cluster.member.local_address import guess_address
+from gossipchat.cluster.member.monitoring.log_events import LogOutput, log_details
+from gossipchat.cluster.member.net.addresses import resolve_local_addresses
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.member.saved_state import MemberFileStorage, MemberStorage
+from gossipchat.cluster.member.state_files import write_file
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.server.daemon.auto_listen import (
     ListenPlan,
     local_seed_advice,
     plan_listen_address,
     save_listen_address,
     track_advertise_option,
 )
-from gossipchat.node.datadir.data_switch import finish_switch
-from gossipchat.node.machines import find_team
+from gossipchat.server.daemon.checks import Checks
+from gossipchat.server.daemon.event_handlers import EventHandlers
+from gossipchat.server.daemon.installation import Installation
+from gossipchat.server.daemon.next_steps import next_steps
+from gossipchat.server.daemon.process import ProcessControl, notify_systemd
 
 if TYPE_CHECKING:
-    from gossipchat.node.services.team.services import TeamServices
+    from gossipchat.chat.node.services.team.services import TeamServices
 
 log = Logger()
 
@@ -221,12 +221,12 @@ class MemberService(Service):
 
     def _prepare_server(self) -> None:
         # Only a server or the device of a team needs the code for rosters.
-        from gossipchat.daemon.server_mode import prepare_server
+        from gossipchat.server.daemon.server_mode import prepare_server
 
         self.member.keyring = prepare_server(self.member.settings)
 
     def _save_server_options(self) -> None:
-        from gossipchat.daemon.server_mode import save_server_options
+        from gossipchat.server.daemon.server_mode import save_server_options
 
         save_server_options(self._configured)
 
@@ -290,7 +290,7 @@ class MemberService(Service):
         create or join one.
         """
         if self._team_services is None:
-            from gossipchat.node.services.team import services
+            from gossipchat.chat.node.services.team import services
 
             self._team_services = services.TeamServices(
                 self.member, None, self._configured, self._restart
@@ -367,7 +367,7 @@ class MemberService(Service):
         data_dir = self.member.settings.data
         if not os.path.exists(data_dir / DATA_DIR_LOCK):
             # Only a node's first start needs this module.
-            from gossipchat.base.system.autostart import require_mounted
+            from gossipchat.server.autostart import require_mounted
 
             self._wait_for("the data directory", lambda: require_mounted(data_dir))
 
@@ -546,7 +546,7 @@ class MemberService(Service):
 
     def _is_in_use(self) -> bool:
         # Only a node that stops when it is idle needs this module.
-        from gossipchat.base.system.autostart import login_item
+        from gossipchat.server.autostart import login_item
 
         if os.path.exists(login_item(self.member.settings.data).path):
             return True
@@ -597,6 +597,6 @@ async def wait_until_idle(
 
 def _open_team(settings: NodeSettings, key: Ed25519PrivateKey) -> TeamMembership:
     # Only the device of a team needs the code for rosters and admission.
-    from gossipchat.node.team_device import TeamDevice
+    from gossipchat.chat.node.team_device import TeamDevice
 
     return TeamDevice(settings, key)

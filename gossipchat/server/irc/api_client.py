@@ -5,12 +5,12 @@ from inspect import isawaitable
 from typing import Any, TypeVar
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.chat_handlers import HANDLERS
-from gossipchat.api.streams import ItemStream
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.member.async_utils import Wakeup
+from gossipchat.cluster.member.async_utils import Wakeup
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.chat_handlers import HANDLERS
+from gossipchat.server.api.streams import ItemStream
+from gossipchat.server.api.turns import Pacer
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
 

@@ -13,12 +13,12 @@ from gossipchat.api.private_room_text import (
     describe_continuation,
 )
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.irc.api_client import ApiClient
-from gossipchat.frontends.irc.output import STATUS_NICK, Output
-from gossipchat.frontends.irc.people import IrcPerson, KnownPeople
-from gossipchat.frontends.irc.protocol import SERVER_NAME, Numeric, Reply
-from gossipchat.frontends.irc.rendering import source_of, wrap
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.irc.api_client import ApiClient
+from gossipchat.server.irc.output import STATUS_NICK, Output
+from gossipchat.server.irc.people import IrcPerson, KnownPeople
+from gossipchat.server.irc.protocol import SERVER_NAME, Numeric, Reply
+from gossipchat.server.irc.rendering import source_of, wrap
 
 
 @dataclass(kw_only=True)

@@ -8,22 +8,22 @@ from typing import Protocol
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.message_streams import MessageTotals
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.irc.api_client import ApiClient
-from gossipchat.frontends.irc.channels import Channels
-from gossipchat.frontends.irc.output import Output
-from gossipchat.frontends.irc.paste import Paste
-from gossipchat.frontends.irc.people import KnownPeople, PeopleTable
-from gossipchat.frontends.irc.positions import Cursor, Positions
-from gossipchat.frontends.irc.relay import HealthNotices, MessageRelay
-from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.people.accounts import Login, SessionKind
-from gossipchat.node.times import iso_time
+from gossipchat.base.system.iso_times import iso_time
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.people.accounts import Login, SessionKind
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.message_streams import MessageTotals
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.irc.api_client import ApiClient
+from gossipchat.server.irc.channels import Channels
+from gossipchat.server.irc.output import Output
+from gossipchat.server.irc.paste import Paste
+from gossipchat.server.irc.people import KnownPeople, PeopleTable
+from gossipchat.server.irc.positions import Cursor, Positions
+from gossipchat.server.irc.relay import HealthNotices, MessageRelay
+from gossipchat.server.preauth_limits import Slot
 
 TLS_REQUIRED = "Other devices must connect with TLS; turn it on in your client"
 

@@ -17,16 +17,16 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import GossipChatError
-from gossipchat.frontends.irc.client import Gateway, IrcClient
-from gossipchat.frontends.irc.commands.table import run_line
-from gossipchat.frontends.irc.protocol import SERVER_NAME, Reply
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.cluster.member.async_utils import CoalescedCall, Wakeup
+from gossipchat.server.irc.client import Gateway, IrcClient
+from gossipchat.server.irc.commands.table import run_line
+from gossipchat.server.irc.protocol import SERVER_NAME, Reply
+from gossipchat.server.preauth_limits import (
     LOCAL_SOURCE,
     ConnectionSlots,
     Slot,
     uses_tls,
 )
-from gossipchat.member.async_utils import CoalescedCall, Wakeup
 
 log = Logger()
 

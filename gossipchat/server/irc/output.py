@@ -2,8 +2,8 @@
 
 from collections.abc import Awaitable, Callable
 
-from gossipchat.frontends.irc.protocol import SERVER_NAME, Capability, Numeric, Reply
-from gossipchat.frontends.irc.rendering import HOST, wrap
+from gossipchat.server.irc.protocol import SERVER_NAME, Capability, Numeric, Reply
+from gossipchat.server.irc.rendering import HOST, wrap
 
 STATUS_NICK = "*status"
 """The user that stands for the node. No person's nick contains an asterisk."""

@@ -15,18 +15,18 @@ from itertools import islice
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.api import schema
-from gossipchat.api.handlers.people import public_person_info
-from gossipchat.api.streams import call_all
-from gossipchat.api.turns import Pacer
 from gossipchat.base.status import NodeStatus
 from gossipchat.chat.model.presence_types import Presence
-from gossipchat.frontends.irc.output import Output
-from gossipchat.frontends.irc.protocol import Capability, Reply
-from gossipchat.frontends.irc.rendering import source_of
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, deferred
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.team.identity.handles import casefold_handle
-from gossipchat.team.person import PersonChanged, PersonId, PersonKind
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.team.identity.handles import casefold_handle
+from gossipchat.chat.team.person import PersonChanged, PersonId, PersonKind
+from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, deferred
+from gossipchat.server.api.handlers.people import public_person_info
+from gossipchat.server.api.streams import call_all
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.irc.output import Output
+from gossipchat.server.irc.protocol import Capability, Reply
+from gossipchat.server.irc.rendering import source_of
 
 CHANGES_PER_STEP = 100
 

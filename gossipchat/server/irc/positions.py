@@ -9,9 +9,9 @@ after a partition has an old one.
 from gossipchat.api.schema import MessageId
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.system.data_files import IRC_POSITIONS_FILE
-from gossipchat.frontends.irc.output import Output
-from gossipchat.frontends.irc.protocol import Reply, is_number
-from gossipchat.node.chat_node import ChatNode
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.server.irc.output import Output
+from gossipchat.server.irc.protocol import Reply, is_number
 
 SAVE_DELAY = 5.0
 """Seconds for which changes are collected, and which a crash can therefore lose."""

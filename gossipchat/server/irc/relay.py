@@ -7,23 +7,23 @@ from gossipchat.api import schema
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.status import NodeStatus, StatusWarning
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.warnings import MEMBERS_DEAD
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.frontends.irc.api_client import ApiClient
-from gossipchat.frontends.irc.channels import Channels
-from gossipchat.frontends.irc.output import STATUS_NICK, STATUS_SOURCE, Output
-from gossipchat.frontends.irc.people import KnownPeople
-from gossipchat.frontends.irc.positions import Cursor
-from gossipchat.frontends.irc.protocol import SERVER_NAME, Capability, Reply, is_channel
-from gossipchat.frontends.irc.rendering import (
+from gossipchat.chat.team.person import PersonKind
+from gossipchat.server.irc.api_client import ApiClient
+from gossipchat.server.irc.channels import Channels
+from gossipchat.server.irc.output import STATUS_NICK, STATUS_SOURCE, Output
+from gossipchat.server.irc.people import KnownPeople
+from gossipchat.server.irc.positions import Cursor
+from gossipchat.server.irc.protocol import SERVER_NAME, Capability, Reply, is_channel
+from gossipchat.server.irc.rendering import (
     render_message,
     source_of,
     with_highlight,
     wrap,
 )
-from gossipchat.node.times import iso_time
-from gossipchat.team.person import PersonKind
 
 MAX_ANNOUNCED_NICKS = 256
 

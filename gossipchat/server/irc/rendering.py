@@ -1,11 +1,14 @@
 """Translate a written message into IRC lines."""
 
 from gossipchat.api import schema
-from gossipchat.api.irc_settings import MENTION_LABEL
+from gossipchat.base.system.iso_times import parse_iso_time
 from gossipchat.base.wording import format_size
 from gossipchat.chat.model.bodies import MessageKind
-from gossipchat.frontends.irc.formatting import format_text, has_code_block
-from gossipchat.frontends.irc.protocol import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS
+from gossipchat.server.api.irc_settings import MENTION_LABEL
+from gossipchat.server.irc.formatting import format_text, has_code_block
+from gossipchat.server.irc.protocol import (
     ACTION_PREFIX,
     CTCP_DELIMITER,
     MAX_LINE_BYTES,
@@ -13,9 +16,6 @@ from gossipchat.frontends.irc.protocol import (
     split_text,
     truncate,
 )
-from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS
-from gossipchat.node.times import parse_iso_time
-from gossipchat.team.person import PersonId
 
 HOST = "gossipchat"
 """The host in everyone's ``nick!user@host``."""

@@ -19,23 +19,23 @@ from twisted.logger import Logger
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.warnings import PORT_CHANGED
-from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.listening import listen_for_frontend
+from gossipchat.server.preauth_limits import (
     ConnectionSlots,
     FrontendFactory,
     SlotLimits,
     TlsRefusals,
 )
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.people.accounts import SessionKind
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
 
-    from gossipchat.frontends.irc.client import Gateway
+    from gossipchat.server.irc.client import Gateway
 
 log = Logger()
 
@@ -98,8 +98,8 @@ class IrcFrontend(Service):
         return stopping.addCallback(lambda _: None)
 
     def _open_port(self) -> None:
-        from gossipchat.frontends.irc.client import Gateway
-        from gossipchat.frontends.irc.connection import IrcConnection
+        from gossipchat.server.irc.client import Gateway
+        from gossipchat.server.irc.connection import IrcConnection
 
         if self._port is not None:
             return
@@ -127,7 +127,7 @@ class IrcFrontend(Service):
 
     def _prepare_certificate(self) -> None:
         """Create the certificate now, so that people can be shown its fingerprint."""
-        from gossipchat.frontends.tls import fingerprint_of
+        from gossipchat.server.tls import fingerprint_of
 
         try:
             fingerprint = fingerprint_of(self._get_tls_options())
@@ -136,7 +136,7 @@ class IrcFrontend(Service):
             log.warn("could not load the IRC certificate: {error}", error=str(exc))
 
     def _get_tls_options(self) -> CertificateOptions:
-        from gossipchat.frontends.tls import (
+        from gossipchat.server.tls import (
             certificate_of,
             expiry_problems,
             load_tls_options,

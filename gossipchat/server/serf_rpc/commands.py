@@ -9,27 +9,27 @@ from typing import Any, NamedTuple
 
 from twisted.python.failure import Failure
 
-from gossipchat.api.turns import Pacer
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.log_levels import log_level
-from gossipchat.frontends.serf_rpc import protocol
-from gossipchat.frontends.serf_rpc.output import RpcOutput
-from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.gossip.membership.events import Member, QueryReceived, QueryReply
-from gossipchat.gossip.membership.serf.patterns import search_regex
-from gossipchat.gossip.membership.serf.queries import PING_QUERY
-from gossipchat.gossip.wire.keyring import parse_key
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.changes import (
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.changes import (
     MEMBER_EVENTS,
     Change,
     MemberReaped,
     UserEvent,
 )
-from gossipchat.member.config.settings import is_event_type, matches_event
-from gossipchat.member.monitoring.log_events import LogLine
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.config.settings import is_event_type, matches_event
+from gossipchat.cluster.member.monitoring.log_events import LogLine
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, QueryReceived, QueryReply
+from gossipchat.cluster.membership.serf.patterns import search_regex
+from gossipchat.cluster.membership.serf.queries import PING_QUERY
+from gossipchat.cluster.wire.keyring import parse_key
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.serf_rpc import protocol
+from gossipchat.server.serf_rpc.output import RpcOutput
+from gossipchat.server.serf_rpc.protocol import RpcRequest, encode_response
 
 MAX_STREAMS = 32
 """Maximum number of event streams on one connection."""

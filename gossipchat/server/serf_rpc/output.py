@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from gossipchat.api.turns import Pacer
+from gossipchat.server.api.turns import Pacer
 
 log = Logger()
 

@@ -13,7 +13,7 @@ import msgpack
 import msgspec
 from msgspec import Meta, Struct
 
-from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.cluster.membership.events import Member, Status
 
 RPC_VERSION = 1
 

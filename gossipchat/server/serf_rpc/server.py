@@ -12,24 +12,24 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.api.turns import PacedInput, Pacer
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.cluster.member.async_utils import call_if_overdue
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.api.turns import PacedInput, Pacer
+from gossipchat.server.preauth_limits import (
     ConnectionSlots,
     FrontendFactory,
     LoginQueue,
     SlotLimits,
 )
-from gossipchat.frontends.serf_rpc import protocol
-from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
-from gossipchat.frontends.serf_rpc.output import RpcOutput
-from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.member.async_utils import call_if_overdue
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.listening import bound_address, listening_reactor
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
+from gossipchat.server.serf_rpc import protocol
+from gossipchat.server.serf_rpc.commands import COMMANDS, RpcSession
+from gossipchat.server.serf_rpc.output import RpcOutput
+from gossipchat.server.serf_rpc.protocol import RpcRequest, encode_response
 
 log = Logger()
 

@@ -27,7 +27,6 @@ from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTim
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from gossipchat.api.uploads import UploadRegistry
 from gossipchat.base.errors import (
     GossipChatError,
     RefusedError,
@@ -35,13 +34,14 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.chat.model.attachments import image_type_of
-from gossipchat.frontends.http import send_text
-from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.attachments.file_links import FileLink
-from gossipchat.node.services.messaging.person_files import FileReader
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.attachments.file_links import FileLink
+from gossipchat.chat.node.services.messaging.person_files import FileReader
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.api.uploads import UploadRegistry
+from gossipchat.server.http import send_text
+from gossipchat.server.preauth_limits import Slot
 
 log = Logger()
 

@@ -33,30 +33,33 @@ from twisted.python.failure import Failure
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
-from gossipchat.frontends.listening import (
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.cluster.member.async_utils import call_if_overdue, deferred
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.addresses import (
+    DOCUMENTATION_ADDRESSES,
+    source_address_for,
+)
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.listening import (
     describe_fallback,
     has_fixed_port,
     listen_for_frontend,
 )
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.server.preauth_limits import (
     ConnectionSlots,
     FrontendFactory,
     Slot,
     SlotLimits,
     TlsRefusals,
 )
-from gossipchat.member.async_utils import call_if_overdue, deferred
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.addresses import DOCUMENTATION_ADDRESSES, source_address_for
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.listening import bound_address, listening_reactor
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.node.chat_node import ChatNode
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
 
-    from gossipchat.frontends.web.site import WebSite
+    from gossipchat.server.web.site import WebSite
 
 log = Logger()
 
@@ -189,7 +192,7 @@ class WebFrontend(Service):
         is_self_signed = not (self._public_url or self._is_certified)
         if self.factory.tls is None or not is_self_signed or not self.is_open:
             return ""
-        from gossipchat.frontends.tls import fingerprint_of
+        from gossipchat.server.tls import fingerprint_of
 
         return fingerprint_of(self.factory.tls)
 
@@ -268,7 +271,7 @@ class WebFrontend(Service):
             problems.append(WEB_UI_FAILED.problem(self.factory.load_error))
         # The service that obtains an authority's certificate also warns about it.
         if self.factory.tls is not None and self.is_open and not self._is_certified:
-            from gossipchat.frontends.tls import certificate_of, expiry_problems
+            from gossipchat.server.tls import certificate_of, expiry_problems
 
             certificate = certificate_of(self.factory.tls)
             problems += expiry_problems(
@@ -370,7 +373,7 @@ class WebFrontend(Service):
         # Most nodes serve only loopback, and these modules are large.
         from OpenSSL import SSL, crypto
 
-        from gossipchat.frontends.tls import load_tls_options
+        from gossipchat.server.tls import load_tls_options
 
         member = self._node.member
         try:
@@ -387,7 +390,7 @@ class WebFrontend(Service):
         """Load the site in a thread, so that the node keeps responding to probes."""
 
         def load() -> WebSite:
-            from gossipchat.frontends.web.site import STATIC_DIR, WebSite
+            from gossipchat.server.web.site import STATIC_DIR, WebSite
 
             return WebSite(
                 node=self._node,

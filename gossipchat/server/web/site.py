@@ -33,7 +33,9 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import CACHED
 
-from gossipchat.frontends.http import (
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.server.http import (
     SingleRequestChannel,
     accept_websocket,
     host_headers,
@@ -42,17 +44,15 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
-from gossipchat.frontends.preauth_limits import Slot, uses_tls
-from gossipchat.frontends.web.attachments import (
+from gossipchat.server.preauth_limits import Slot, uses_tls
+from gossipchat.server.web.attachments import (
     FILE_PREFIX,
     UPLOAD_PREFIX,
     AttachmentRoutes,
 )
-from gossipchat.frontends.web.user_agent import describe_browser
-from gossipchat.frontends.web.webhooks import WEBHOOK_PREFIX, WebhookRoutes
-from gossipchat.frontends.web.websocket import ApiSocket, WebSocketContext
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.node.chat_node import ChatNode
+from gossipchat.server.web.user_agent import describe_browser
+from gossipchat.server.web.webhooks import WEBHOOK_PREFIX, WebhookRoutes
+from gossipchat.server.web.websocket import ApiSocket, WebSocketContext
 
 STATIC_DIR = Path(__file__).with_name("static")
 

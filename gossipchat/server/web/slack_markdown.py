@@ -14,7 +14,7 @@ from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
 from gossipchat.chat.model.alerts import MarkStyle
-from gossipchat.frontends.web.slack_text import (
+from gossipchat.server.web.slack_text import (
     BULLET,
     CELL_SEPARATOR,
     INDENT,

@@ -20,8 +20,8 @@ from gossipchat.chat.model.alerts import MarkStyle
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.spans import Severity
-from gossipchat.frontends.web.request_bodies import JsonObject, decode_body, parse_json
-from gossipchat.frontends.web.slack_text import (
+from gossipchat.server.web.request_bodies import JsonObject, decode_body, parse_json
+from gossipchat.server.web.slack_text import (
     BULLET,
     CELL_SEPARATOR,
     HERE,
@@ -327,7 +327,7 @@ def _write_rich_text(writer: AlertWriter, block: JsonObject) -> None:
 
 def _write_markdown(writer: AlertWriter, block: JsonObject) -> None:
     # Loading markdown-it-py takes 30 ms, and few senders use this block.
-    from gossipchat.frontends.web.slack_markdown import write_markdown
+    from gossipchat.server.web.slack_markdown import write_markdown
 
     text = _string(block, "text")
     if len(text) > writer.markdown_left:

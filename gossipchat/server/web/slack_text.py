@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from gossipchat.base.emoji import emoji_by_name, slack_emoji_by_name
+from gossipchat.api.emoji import emoji_by_name, slack_emoji_by_name
 from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.markup.links import is_safe_url

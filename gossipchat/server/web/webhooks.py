@@ -20,7 +20,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import (
     GossipChatError,
     RateLimitError,
@@ -30,9 +29,13 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.chat.model.bodies import Notice
-from gossipchat.frontends.http import send_response, send_text
-from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.frontends.web.request_bodies import (
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.alerts.webhooks import URL_PATH, Webhook
+from gossipchat.cluster.member.async_utils import Wakeup
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.http import send_response, send_text
+from gossipchat.server.preauth_limits import Slot
+from gossipchat.server.web.request_bodies import (
     CONTENT_CODINGS,
     MAX_POST_BYTES,
     TOO_LARGE,
@@ -40,10 +43,7 @@ from gossipchat.frontends.web.request_bodies import (
     UnsupportedBodyError,
     decompress,
 )
-from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.member.async_utils import Wakeup
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.alerts.webhooks import URL_PATH, Webhook
+from gossipchat.server.web.slack_payloads import parse_request
 
 log = Logger()
 

@@ -27,17 +27,17 @@ from wsproto import WSConnection
 from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 
-from gossipchat.api.chat_api import ChatConnection
-from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
-from gossipchat.api.message_streams import MessageTotals
-from gossipchat.api.turns import PacedInput, Pacer
-from gossipchat.api.uploads import UploadRegistry
-from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.people.accounts import Login, SessionKind
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.people.accounts import Login, SessionKind
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.server.api.chat_api import ChatConnection
+from gossipchat.server.api.connection import MAX_REQUEST_BYTES, ApiConnection
+from gossipchat.server.api.message_streams import MessageTotals
+from gossipchat.server.api.turns import PacedInput, Pacer
+from gossipchat.server.api.uploads import UploadRegistry
+from gossipchat.server.preauth_limits import Slot
 
 MAX_ANONYMOUS_BYTES = 4096
 """Maximum number of bytes that a browser can send before it has signed in."""

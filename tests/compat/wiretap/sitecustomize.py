@@ -47,35 +47,35 @@ def after(module: str, name: str) -> Callable[[Callable[..., None]], None]:
     return install
 
 
-@after("gossip.wire.frames", "encode_frame")
+@after("cluster.wire.frames", "encode_frame")
 def record_frame(encoded: bytes, frame: object) -> None:
     write("frame", encoded)
 
 
-@after("gossip.wire.packets", "PacketCodec.pack")
+@after("cluster.wire.packets", "PacketCodec.pack")
 def record_packet(packet: bytes, codec: Any, *args: object, **kwargs: object) -> None:
     write("packet", packet, key=codec._keyring.primary if codec._keyring else b"")
 
 
-@after("gossip.wire.streams", "encode_stream")
+@after("cluster.wire.streams", "encode_stream")
 def record_stream(
     data: bytes, message: object, keyring: Any = None, *args: object, **kwargs: object
 ) -> None:
     write("stream", data, key=keyring.primary if keyring else b"")
 
 
-@after("gossip.transfers.messages", "encode_message")
+@after("cluster.transfers.messages", "encode_message")
 def record_transfer(encoded: bytes, message: object) -> None:
     write("transfer", encoded)
 
 
-@after("chat.core.encryption", "_padded")
+@after("chat.protocol.core.encryption", "_padded")
 def record_plaintext(padded: bytes, plaintext: bytes, *args: object) -> None:
     if plaintext:
         write("plaintext", plaintext)
 
 
-@after("team.joining.join_messages", "JoinExchange.decrypt")
+@after("chat.team.joining.join_messages", "JoinExchange.decrypt")
 def record_join(message: object, exchange: Any, response: bytes) -> None:
     write(
         "join",
@@ -86,6 +86,6 @@ def record_join(message: object, exchange: Any, response: bytes) -> None:
     )
 
 
-@after("member.net.links.handshake", "hello_mac")
+@after("cluster.member.net.links.handshake", "hello_mac")
 def record_mac(mac: bytes, *, is_dialer: bool, **inputs: bytes) -> None:
     write("hello-mac", mac, role=bytes([not is_dialer]), **inputs)

@@ -19,7 +19,7 @@ from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
 from testbed.lab.irc import Irc, connect_as_owner
 from testbed.lab.terminal import Tmux
 from testbed.team_builder import TeamBuilder
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
 

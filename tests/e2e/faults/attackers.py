@@ -14,18 +14,18 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import OUR_VSN, NodeState, PushPull
-from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.member.net.links.handshake import (
+from gossipchat.cluster.member.net.links.handshake import (
     certificate_key,
     export_session_secret,
     hello_mac,
     make_tls_context,
 )
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import OUR_VSN, NodeState, PushPull
+from gossipchat.cluster.wire.serf import encode_tags
+from gossipchat.cluster.wire.streams import encode_stream
 from testbed.lab import NodeProcess
 from testbed.lab.fake_member import FakeMember
 

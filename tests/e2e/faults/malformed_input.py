@@ -15,18 +15,18 @@ from msgspec.structs import astuple
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import memberlist as wire
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire import memberlist as wire
+from gossipchat.cluster.wire.memberlist import (
     OUR_VSN,
     Message,
     NodeState,
     State,
     UserMessage,
 )
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.serf import decode_serf
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from tests.unit.gossip.wire.builders import compressed_message
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.serf import decode_serf
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
+from tests.unit.cluster.wire.builders import compressed_message
 
 MAX_BYTES = 1400
 TLS_HELLO = bytes.fromhex("160301020001000001fc0303")

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.frontends.metrics import MetricsFrontend
+from gossipchat.server.metrics import MetricsFrontend
 from testbed.lab import Lab, NodeProcess, pause
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.disks import fill, small_disk
@@ -400,5 +400,5 @@ def test_metrics_and_event_handler_modules_are_not_imported_when_disabled(
 ) -> None:
     lab.command_prefixes["anna"] = ("env", "PYTHONPROFILEIMPORTTIME=1")
     output = lab.start("anna").output()
-    assert "gossipchat.daemon.service" in output
+    assert "gossipchat.server.daemon.service" in output
     assert re.findall(r"prometheus_client|\.metrics|node\.handlers", output) == []

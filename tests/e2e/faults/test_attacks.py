@@ -11,8 +11,8 @@ import pytest
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.gossip.wire.memberlist import Ack, Ping
+from gossipchat.cluster.wire.keyring import KeyRing, format_key
+from gossipchat.cluster.wire.memberlist import Ack, Ping
 from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
 from testbed.lab.fake_member import FakeMember
 from tests.e2e.faults.attackers import (

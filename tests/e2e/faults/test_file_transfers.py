@@ -14,9 +14,9 @@ from gossipchat.chat.files.reference import FileRef
 from gossipchat.client import Client
 from gossipchat.client.connection import WINDOW_BYTES
 from gossipchat.client.files import upload_file
-from gossipchat.gossip.transfers.messages import encode_message
-from gossipchat.gossip.wire import frames
-from gossipchat.member.net.connections import team_key
+from gossipchat.cluster.member.net.connections import team_key
+from gossipchat.cluster.transfers.messages import encode_message
+from gossipchat.cluster.wire import frames
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.nat import NatLab
 from testbed.lab.remote_team import RemoteTeam, Uplink, deliver, wait_for_message

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.wire.memberlist import Dead
+from gossipchat.cluster.wire.memberlist import Dead
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.fake_member import FakeMember
 from testbed.lab.serf import SerfAgent, random_key

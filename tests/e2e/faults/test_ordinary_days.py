@@ -13,8 +13,8 @@ from random import Random, randrange
 
 import pytest
 
-from gossipchat.chat.config import ChatConfig
-from gossipchat.member.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
 from testbed.lab import Row
 from testbed.lab.nat import NatLab
 from testbed.lab.push import PushService

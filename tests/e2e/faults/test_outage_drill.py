@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import NOTICEABLE_DELAY_MS
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.node.times import iso_time
+from gossipchat.cluster.member.net.connections import wall_ms
 from testbed.lab import NodeProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.push import Phone, PushService

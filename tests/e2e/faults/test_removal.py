@@ -6,8 +6,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.errors import KeyMismatchError
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.memberlist import PushPull
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.memberlist import PushPull
 from testbed.lab import NO_FRONTENDS, Lab, NodeProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab

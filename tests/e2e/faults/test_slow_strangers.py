@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from gossipchat.base.types import DEFAULT_PORT
-from gossipchat.frontends.web.server import SERVER_WEB_LIMITS
+from gossipchat.server.web.server import SERVER_WEB_LIMITS
 from testbed.lab.browser import open_browsers
 from testbed.lab.nat import HTTPS_PORT, PUBLIC_NETWORK, NatLab
 from testbed.lab.servers import TeamWithServer

@@ -19,9 +19,6 @@ from msgspec import msgpack
 from msgspec.structs import asdict, replace
 
 from gossipchat.base.types import AuthorKey, EntryId, NodeName, Reference
-from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
-from gossipchat.chat.core.room_roster import RoomStatement
-from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
 from gossipchat.chat.files.reference import MAX_FILE_BYTES
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
@@ -42,16 +39,28 @@ from gossipchat.chat.model.entries import (
     Revocation,
 )
 from gossipchat.chat.model.presence_types import Profile, SessionState
-from gossipchat.chat.private_rooms.known_room import RoomSnapshot
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.gossip.log.entry import DELETION_KEY_BYTES, SALT_BYTES, Entry, lock_of
-from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS, Author
-from gossipchat.team.encryption_keys import Readers
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.person import OWNER, AccountId, PersonId, PersonKind, person_id
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.core.encryption import Envelope, MessageCipher, RoomKey
+from gossipchat.chat.protocol.core.room_roster import RoomStatement
+from gossipchat.chat.protocol.core.shared_items import (
+    MAX_ROOM_KEYS_PER_ENTRY,
+    write_room_keys,
+)
+from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
+from gossipchat.chat.team.encryption_keys import Readers
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.person import (
+    OWNER,
+    AccountId,
+    PersonId,
+    PersonKind,
+    person_id,
+)
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.clock import COUNTER_BITS
+from gossipchat.cluster.log.entry import DELETION_KEY_BYTES, SALT_BYTES, Entry, lock_of
+from gossipchat.cluster.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from tests.ciphers import cipher_of, published_key_of
 from tests.e2e.hostile.values import costly_text
 from tests.room_statements import create_room, entry_of, sign_under

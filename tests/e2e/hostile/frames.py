@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import MAX_SEQ, Address, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
-from gossipchat.gossip.wire.frames import FeedRanges
-from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES
+from gossipchat.cluster.wire import datagrams, frames, memberlist, serf
+from gossipchat.cluster.wire.frames import FeedRanges
+from gossipchat.cluster.wire.go_codec import MAX_NAME_BYTES
 from tests.e2e.hostile.entries import Attacker, Shape
 from tests.e2e.hostile.values import extreme_message
 

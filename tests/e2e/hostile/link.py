@@ -10,14 +10,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.wire import frames
-from gossipchat.member.net.links.handshake import (
+from gossipchat.cluster.member.net.links.handshake import (
     LINK_VERSION,
     certificate_key,
     export_session_secret,
     hello_mac,
     make_tls_context,
 )
+from gossipchat.cluster.wire import frames
 
 TIMEOUT = 120.0
 """Seconds without any progress after which the node counts as stuck."""

@@ -4,12 +4,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from random import Random
 
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import OUR_VSN
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.serf import encode_tags
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import OUR_VSN
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.serf import encode_tags
 from testbed.lab import NodeProcess
 from testbed.lab.fake_member import FakeMember
 from tests.e2e.hostile import frames as hostile_frames

@@ -6,16 +6,16 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, Dead, encode
-from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.member.data_dir import read_identity
-from gossipchat.member.net.connections import team_key
-from gossipchat.node.datadir.team_files import read_team
-from gossipchat.team.roster.statements import Team
-from gossipchat.team.sync.keys import ClusterKey
+from gossipchat.chat.node.datadir.team_files import read_team
+from gossipchat.chat.team.roster.statements import Team
+from gossipchat.chat.team.sync.keys import ClusterKey
+from gossipchat.cluster.member.data_dir import read_identity
+from gossipchat.cluster.member.net.connections import team_key
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Alive, Dead, encode
+from gossipchat.cluster.wire.serf import encode_tags
 from testbed.lab import NodeProcess
 from testbed.lab.fake_member import FakeMember
 from tests.e2e.hostile.link import LinkClosedError, RawLink

@@ -9,10 +9,13 @@ from testbed.lab.versions import PACKAGE
 SMALL_TABLES = ("feeds", "members", "people", "presence", "private_rooms", "room_cache")
 
 _LIMITS = {
-    "chat/private_rooms/known_room.py": ("MAX_STATEMENT_BYTES",),
-    "chat/private_rooms/tracker.py": ("MAX_CACHE_BYTES", "MAX_SUMMARY_BYTES"),
-    "gossip/membership/core/members.py": ("MIN_LIST_BYTES",),
-    "team/identity/person_records.py": ("MAX_REMOTE_PEOPLE", "RESERVED_FOR_OWNERS"),
+    "chat/protocol/private_rooms/known_room.py": ("MAX_STATEMENT_BYTES",),
+    "chat/protocol/private_rooms/tracker.py": ("MAX_CACHE_BYTES", "MAX_SUMMARY_BYTES"),
+    "cluster/membership/core/members.py": ("MIN_LIST_BYTES",),
+    "chat/team/identity/person_records.py": (
+        "MAX_REMOTE_PEOPLE",
+        "RESERVED_FOR_OWNERS",
+    ),
 }
 """The limits that are constants, by module."""
 

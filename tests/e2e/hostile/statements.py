@@ -5,10 +5,7 @@ from collections.abc import Iterable, Sequence
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.wire import frames
-from gossipchat.member.net.connections import team_key
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     FormerDevice,
     RosterStatement,
@@ -16,6 +13,9 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.member.net.connections import team_key
+from gossipchat.cluster.wire import frames
 from testbed.lab import NodeProcess
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder

@@ -20,9 +20,9 @@ import pytest
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.member.data_dir import read_encryption_key
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.member.data_dir import read_encryption_key
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab import Follower, Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, irc_port, new_password
 from testbed.lab.versions import use_version

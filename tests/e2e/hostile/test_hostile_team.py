@@ -8,9 +8,9 @@ from itertools import cycle
 import pytest
 
 from gossipchat.base.types import MAX_SEQ
-from gossipchat.gossip.wire import frames
-from gossipchat.team.sync.exchange import FIRST_ID, LAST_ID
-from gossipchat.team.sync.keys import ClusterKey
+from gossipchat.chat.team.sync.exchange import FIRST_ID, LAST_ID
+from gossipchat.chat.team.sync.keys import ClusterKey
+from gossipchat.cluster.wire import frames
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.metrics import http_request
 from testbed.lab.teams import key_of, remove, wait_for_common_key

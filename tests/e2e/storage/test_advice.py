@@ -20,8 +20,8 @@ import pytest
 
 import gossipchat
 from gossipchat.base.system.data_files import DATA_FILES, IfDamaged
-from gossipchat.member.monitoring.warning_list import COPIED_KEY_DETAIL
-from gossipchat.storage.engine.database import connect, get_mark
+from gossipchat.chat.storage.engine.database import connect, get_mark
+from gossipchat.cluster.member.monitoring.warning_list import COPIED_KEY_DETAIL
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import UnconfiguredNode, found_team, invite, start_alone
 from testbed.lab.serf import random_key
@@ -55,18 +55,18 @@ ADVISERS = {
     "apps/cli/invites.py": "move the recovery key",
     "base/system/database_errors.py": "move a foreign database, or put one back",
     "base/warnings.py": "move the recovery key",
-    "daemon/service.py": "delete the keyring to use encrypt_key",
-    "frontends/web/server.py": "delete a damaged certificate",
-    "member/data_dir.py": "replace a damaged keyring",
-    "member/kv_file.py": "put the store's file back",
-    "member/monitoring/warning_list.py": "move a cloned identity aside",
-    "member/protection.py": "copy a lost keyring",
-    "member/state_files.py": "move a damaged file, or a device's directory, aside",
-    "node/backup.py": "delete the database's marker, or move a directory aside",
-    "node/datadir/auto_listen.py": "delete advertise.json",
-    "node/services/team/add_server.py": "delete a removed server's directory",
-    "node/services/team/cluster_kind.py": "delete a server's options",
-    "storage/repair.py": "delete the database that a repair has replaced",
+    "server/daemon/service.py": "delete the keyring to use encrypt_key",
+    "server/web/server.py": "delete a damaged certificate",
+    "cluster/member/data_dir.py": "replace a damaged keyring",
+    "cluster/member/kv_file.py": "put the store's file back",
+    "cluster/member/monitoring/warning_list.py": "move a cloned identity aside",
+    "cluster/member/protection.py": "copy a lost keyring",
+    "cluster/member/state_files.py": "move a damaged file or a whole directory aside",
+    "chat/node/backup.py": "delete the database's marker, or move a directory aside",
+    "server/daemon/auto_listen.py": "delete advertise.json",
+    "chat/node/services/team/add_server.py": "delete a removed server's directory",
+    "chat/node/services/team/cluster_kind.py": "delete a server's options",
+    "chat/storage/repair.py": "delete the database that a repair has replaced",
 }
 """The modules whose messages match ``ADVICE``, and what the tests below follow."""
 

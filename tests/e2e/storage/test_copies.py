@@ -14,9 +14,9 @@ from contextlib import closing
 import pytest
 
 from gossipchat.base.types import EntryId
-from gossipchat.gossip.log.feed import Author, FeedEnd
-from gossipchat.member.data_dir import read_identity
-from gossipchat.storage.log.local_feed import renew_marker
+from gossipchat.chat.storage.log.local_feed import renew_marker
+from gossipchat.cluster.log.feed import Author, FeedEnd
+from gossipchat.cluster.member.data_dir import read_identity
 from testbed.lab import Lab, NodeProcess, loopback_host
 from testbed.lab.invites import found_team, invite
 from testbed.lab.irc import Irc
@@ -26,7 +26,7 @@ from tests.e2e.chat.private_rooms import (
     member_ranks,
     start_people,
 )
-from tests.unit.storage.builders import make_entry, open_storage
+from tests.unit.chat.storage.builders import make_entry, open_storage
 
 pytestmark = pytest.mark.processes
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from gossipchat.gossip.log.batch import Batch, verify_batch
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG
+from gossipchat.chat.storage.storage import MAX_IDLE_BACKLOG
+from gossipchat.cluster.log.batch import Batch, verify_batch
 from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes

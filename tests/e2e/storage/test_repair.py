@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import GossipChatError
-from gossipchat.storage.messages.rows import DAMAGED_TEXT
+from gossipchat.chat.storage.messages.rows import DAMAGED_TEXT
 from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes

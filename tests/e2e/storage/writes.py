@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
+from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.client.files import upload_file
-from gossipchat.member.state_files import write_file
-from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.cluster.member.state_files import write_file
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone
 from testbed.lab.output import Row

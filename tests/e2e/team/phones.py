@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 
 class Phone:

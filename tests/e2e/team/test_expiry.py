@@ -10,7 +10,7 @@ from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS
 from testbed.lab.invites import found_team, start_alone
 from testbed.lab.processes import set_clock_offset, skewed_clock_prefix
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
 

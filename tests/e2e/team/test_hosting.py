@@ -18,7 +18,7 @@ from testbed.lab.servers import wait_for_server
 from testbed.team_builder import TeamBuilder
 from tests.e2e.team.hosting import add_hub, run
 from tests.e2e.team.phones import open_link
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
 

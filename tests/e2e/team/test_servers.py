@@ -12,19 +12,8 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.client.files import upload_file
-from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.gossip.wire.frames import (
-    MAX_EVIDENCE_BYTES,
-    MAX_FRAME_BYTES,
-    InviteQuery,
-    InviteReply,
-    encode_frame,
-    take_frame,
-)
-from gossipchat.member.net.joins import JOIN_MARKER
-from gossipchat.team.joining.join_code import JoinCode
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_code import JoinCode
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     JoinApproval,
     JoinDenial,
@@ -34,6 +23,17 @@ from gossipchat.team.joining.join_messages import (
     ServerOffer,
     ServerRequest,
     ServerResponse,
+)
+from gossipchat.client.files import upload_file
+from gossipchat.cluster.member.net.joins import JOIN_MARKER
+from gossipchat.cluster.membership.identity import RUN_TAG
+from gossipchat.cluster.wire.frames import (
+    MAX_EVIDENCE_BYTES,
+    MAX_FRAME_BYTES,
+    InviteQuery,
+    InviteReply,
+    encode_frame,
+    take_frame,
 )
 from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS

@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from gossipchat.frontends.irc.commands.table import COMMANDS
-from gossipchat.frontends.irc.protocol import Capability
+from gossipchat.server.irc.commands.table import COMMANDS
+from gossipchat.server.irc.protocol import Capability
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, Irc, connect_as_owner, irc_port, new_password
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.system.autostart import LaunchdAgent
+from gossipchat.server.autostart import LaunchdAgent
 from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.irc import connect_as_owner

@@ -14,7 +14,11 @@ from gossipchat import Cluster, GossipChatError, UsageError
 from gossipchat.apps.cli.commands import load_commands
 from gossipchat.apps.cli.group import CATALOG
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.team.joining.join_code import SECRET_BYTES, JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.join_code import (
+    SECRET_BYTES,
+    JoinCode,
+    fingerprint_of,
+)
 from testbed.lab import TWISTD_FOREGROUND, CommandResult, Lab, NodeProcess
 from testbed.lab.invites import found_team
 from testbed.lab.serf import random_key
@@ -118,7 +122,7 @@ def test_every_way_to_start_a_node_is_listed_here() -> None:
     assert commands == set(COMMANDS)
     assert classes == set(PROGRAMS)
     # Whatever else may start a node has to go through ``RunningMember.open``.
-    assert transport_makers == ["member/running.py"]
+    assert transport_makers == ["cluster/member/running.py"]
 
 
 @pytest.mark.promise("strangers")

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from gossipchat.member.net.threaded_tls import MAX_THREADS
+from gossipchat.cluster.member.net.threaded_tls import MAX_THREADS
 from testbed.costly_tls import CostlyServer
 from testbed.lab import Lab, Row
 from testbed.lab.browser import WEB_UI_OPTIONS

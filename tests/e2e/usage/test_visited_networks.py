@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from gossipchat.member.join_schedule import MAX_RETRY_DELAY_WHEN_ALONE
+from gossipchat.cluster.member.join_schedule import MAX_RETRY_DELAY_WHEN_ALONE
 from testbed.lab import NodeProcess
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.network.interfaces import HOST_INTERFACE

@@ -69,7 +69,7 @@ def test_app_is_installable_opens_without_its_node_and_follows_an_upgrade(
 
         upgraded = lab.home / "upgraded" / "gossipchat"
         shutil.copytree(Path(gossipchat.__file__).parent, upgraded)
-        with (upgraded / "frontends/web/static/main.js").open("a") as script:
+        with (upgraded / "server/web/static/main.js").open("a") as script:
             script.write("window.isUpgraded = true;\n")
         lab.command_prefixes["anna"] = ("env", f"PYTHONPATH={upgraded.parent}")
         anna.restart()

@@ -6,7 +6,10 @@ from urllib.parse import urlsplit
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from gossipchat.node.datadir.recovery_key import format_recovery_key, recovery_key_path
+from gossipchat.chat.node.datadir.recovery_key import (
+    format_recovery_key,
+    recovery_key_path,
+)
 from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, close_dialogs, control

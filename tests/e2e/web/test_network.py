@@ -9,9 +9,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from selenium.webdriver.common.keys import Keys
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.wire.frames import Frame, Want, encode_frame
-from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.storage.engine.database import connect, set_mark
+from gossipchat.chat.storage.engine.database import connect, set_mark
+from gossipchat.cluster.wire.frames import Frame, Want, encode_frame
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import activate, click, text_of
@@ -19,7 +19,7 @@ from testbed.lab.namespaces import NamespaceLab
 from testbed.team_builder import TeamBuilder
 from tests.e2e.hostile.link import RawLink
 from tests.e2e.web.chat_page import open_conversation
-from tests.unit.gossip.replication.builders import batches_frame, have, make_batches
+from tests.unit.cluster.replication.builders import batches_frame, have, make_batches
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from gossipchat.gossip.wire.memberlist import OUR_VSN
-from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.wire.memberlist import OUR_VSN
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import (

@@ -49,9 +49,9 @@ RESET_BEFORE_ACCEPT = """
 import socket, struct
 from twisted.internet import protocol, reactor
 from twisted.logger import capturedLogs
-from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.member.frontend_addresses import FrontendAddresses
-from gossipchat.member.state_files import StateFiles
+from gossipchat.server.listening import listen_for_frontend
+from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
+from gossipchat.cluster.member.state_files import StateFiles
 addresses = FrontendAddresses(StateFiles(None, reactor, None))
 factory = protocol.Factory.forProtocol(protocol.Protocol)
 for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):

@@ -9,14 +9,21 @@ from msgspec.structs import replace
 
 from gossipchat import owner_of
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LeaveRequest, Notify
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.frames import Claims
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.effects import LeaveRequest, Notify
+from gossipchat.cluster.member.changes import (
+    Change,
+    ChangeKind,
+    ChangeTracker,
+    MemberReaped,
+)
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import Member, MemberForgotten, Status
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.wire.frames import Claims
+from gossipchat.cluster.wire.memberlist import (
     Alive,
     Dead,
     PushPull,
@@ -24,13 +31,6 @@ from gossipchat.gossip.wire.memberlist import (
     UserMessage,
     decode,
 )
-from gossipchat.member.changes import (
-    Change,
-    ChangeKind,
-    ChangeTracker,
-    MemberReaped,
-)
-from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.disk import SimulatedDisk
 from tests.deploys import AGENT, JOBS, SEED, TIME_LIMIT, WORKER, Fleet, Run, Style, View

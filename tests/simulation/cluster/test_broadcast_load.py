@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.decoding import decode_broadcasts
-from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.model.entries import MAX_BROADCASTS_PER_ENTRY
-from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.replication.config import ReplicationConfig
+from gossipchat.chat.protocol.core.decoding import decode_broadcasts
+from gossipchat.chat.protocol.core.events import BroadcastRequest
+from gossipchat.cluster.effects import RequestCompleted
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.replication.config import ReplicationConfig
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds, start_cluster
 

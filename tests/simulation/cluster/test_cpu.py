@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
-from gossipchat.gossip.effects import WarningRaised
-from gossipchat.member.driver import STALL_THRESHOLD
+from gossipchat.cluster.effects import WarningRaised
+from gossipchat.cluster.member.driver import STALL_THRESHOLD
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.cpu import Cpu
 from testbed.simulator.host import Host, Process

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.gossip.log.batch import sign_batch, verify_batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.member.peer import Peer
+from gossipchat.cluster.log.batch import sign_batch, verify_batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.member.peer import Peer
+from gossipchat.cluster.replication.config import ReplicationConfig
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.disk import SimulatedDisk
 from tests.simulation.builders import start_cluster

@@ -5,17 +5,17 @@ from itertools import permutations
 
 import pytest
 
-from gossipchat.chat.core.events import Receipt, ReceiptRequest
-from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.membership.events import SendPacket, Status
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.membership.member_list import MembersChanged, NodeChange
-from gossipchat.gossip.replication.events import AlertHostsChanged, LinkFault
-from gossipchat.gossip.replication.health import Blockage
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import DatagramMessage
-from gossipchat.gossip.wire.frames import Batches
-from gossipchat.member.peer import Effect
+from gossipchat.chat.protocol.core.events import Receipt, ReceiptRequest
+from gossipchat.cluster.effects import RequestCompleted
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import SendPacket, Status
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.member_list import MembersChanged, NodeChange
+from gossipchat.cluster.replication.events import AlertHostsChanged, LinkFault
+from gossipchat.cluster.replication.health import Blockage
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.datagrams import DatagramMessage
+from gossipchat.cluster.wire.frames import Batches
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery_scenarios import LONG_TEXT, TUNNEL_LIMIT
 from testbed.simulator.network import NetworkConditions

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import DEAD, LEFT, members_reported_as, seeds
 

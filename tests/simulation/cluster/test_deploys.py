@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from gossipchat import ChangeKind, NodeName
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.network import NetworkConditions
 from tests.deploys import AGENT, SEED, STYLES, Deploy, Style

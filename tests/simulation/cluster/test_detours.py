@@ -13,22 +13,26 @@ from typing import NamedTuple, get_args
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import NodeName, relayed_address
-from gossipchat.chat.core.events import LocalTyping, PersonTyping, ReceiptChanged
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.effects import Notify, RequestCompleted
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.detours import handle_helper_ack
-from gossipchat.gossip.membership.core.state import HelperPing
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.routing import events as routing
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.gossip.transfers.events import DialTransfer
-from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
-from gossipchat.member.peer import Effect
+from gossipchat.chat.protocol.core.events import (
+    LocalTyping,
+    PersonTyping,
+    ReceiptChanged,
+)
+from gossipchat.chat.room_names import room_name
+from gossipchat.cluster.effects import Notify, RequestCompleted
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.detours import handle_helper_ack
+from gossipchat.cluster.membership.core.state import HelperPing
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.routing import events as routing
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.transfers import TransferRoutes
+from gossipchat.cluster.transfers.events import DialTransfer
+from gossipchat.cluster.wire import datagrams, frames, memberlist, serf
 from testbed.simulator.cluster import Components, SimulatedCluster, SimulatedNode
 from testbed.simulator.partial_scenarios import SEARCH_TIME, check_detours
 from testbed.simulator.requests import Handler

@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from gossipchat.gossip.membership.events import MemberChanged, SendPacket, Status
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ping, decode
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import MemberChanged, SendPacket, Status
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ping, decode
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 

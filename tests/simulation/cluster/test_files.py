@@ -16,20 +16,20 @@ from gossipchat.chat.files.messages import (
 )
 from gossipchat.chat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.chat.files.replicas import FIRST_AUDIT_DELAY
-from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.gossip.transfers.events import ConnectionEffect
-from gossipchat.gossip.transfers.machine import (
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.cluster.transfers.events import ConnectionEffect
+from gossipchat.cluster.transfers.machine import (
     GREETING,
     IDLE_TIMEOUT,
     MAX_BACKLOG_BYTES,
 )
-from gossipchat.gossip.transfers.messages import (
+from gossipchat.cluster.transfers.messages import (
     RelayedMessage,
     TransferMessage,
     encode_message,
 )
-from gossipchat.gossip.wire.frames import SegmentAck, TransferSegment
-from gossipchat.member.peer import Event
+from gossipchat.cluster.wire.frames import SegmentAck, TransferSegment
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.network import Bottleneck, NetworkConditions
 from testbed.simulator.teams import SimulatedTeam

@@ -11,8 +11,8 @@ import pytest
 
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.bodies import Reaction, Say
-from gossipchat.gossip.replication.events import ForkSeen, FrameReceived
-from gossipchat.storage.messages.pages import read_messages
+from gossipchat.chat.storage.messages.pages import read_messages
+from gossipchat.cluster.replication.events import ForkSeen, FrameReceived
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.scenarios import LOSSY_NETWORK
 from tests.simulation.builders import (
@@ -25,8 +25,8 @@ from tests.simulation.builders import (
     stored_texts,
 )
 from tests.simulation.cluster.forks import fork_feed, numbered, wait_for_convergence
-from tests.unit.gossip.replication.builders import author, batches_frame
-from tests.unit.storage.builders import make_entry, open_storage
+from tests.unit.chat.storage.builders import make_entry, open_storage
+from tests.unit.cluster.replication.builders import author, batches_frame
 
 pytestmark = pytest.mark.full
 

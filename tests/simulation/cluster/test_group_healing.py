@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 import pytest
 
-from gossipchat.gossip.membership.events import MemberChanged, OpenStream
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.replication.overlay import REDIALING_MEMBERS, STALL_TIMEOUT
-from gossipchat.gossip.wire.frames import Claims
-from gossipchat.gossip.wire.memberlist import PushPull
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import MemberChanged, OpenStream
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.replication.overlay import REDIALING_MEMBERS, STALL_TIMEOUT
+from gossipchat.cluster.wire.frames import Claims
+from gossipchat.cluster.wire.memberlist import PushPull
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.teams import SimulatedTeam

@@ -11,8 +11,12 @@ from itertools import combinations
 
 import pytest
 
-from gossipchat.gossip.effects import LeaveRequest
-from gossipchat.gossip.membership.events import DeclaredDead, MemberChanged, TagsRequest
+from gossipchat.cluster.effects import LeaveRequest
+from gossipchat.cluster.membership.events import (
+    DeclaredDead,
+    MemberChanged,
+    TagsRequest,
+)
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import (
     choose_sides,

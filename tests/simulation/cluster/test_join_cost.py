@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import Joined, JoinFailed, PersistMember
-from gossipchat.member.join_schedule import REMEMBERED_PER_ATTEMPT
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.member.join_schedule import REMEMBERED_PER_ATTEMPT
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import Joined, JoinFailed, PersistMember
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.joining import MAX_NEWCOMERS
 

@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from gossipchat.gossip.membership.events import SendPacket
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.datagrams import DatagramMessage
-from gossipchat.gossip.wire.memberlist import decode
-from gossipchat.member.peer import Effect
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import SendPacket
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.wire.datagrams import DatagramMessage
+from gossipchat.cluster.wire.memberlist import decode
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.invariants import entries_match
 

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.frames import KeyValueFrame
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.outbox import MAX_QUEUED_CHANGES
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.wire.frames import KeyValueFrame
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.joint_start import Twist, run_joint_start
 from testbed.simulator.key_value import SimulatedStore, StoreDisk

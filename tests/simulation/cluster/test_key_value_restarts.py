@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
-from gossipchat.gossip.membership.events import ForgetMemberRequest
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
+from gossipchat.cluster.membership.events import ForgetMemberRequest
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.key_value import SimulatedStore
 

@@ -3,10 +3,10 @@
 import pytest
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
+from gossipchat.cluster.effects import RequestCompleted
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import DEAD, LEFT, start_cluster
 

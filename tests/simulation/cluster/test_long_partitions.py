@@ -10,10 +10,10 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.splits import EPHEMERAL_TIMEOUT
-from gossipchat.gossip.membership.events import ForgetMemberRequest
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.splits import EPHEMERAL_TIMEOUT
+from gossipchat.cluster.membership.events import ForgetMemberRequest
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.disk import SimulatedDisk
 from tests.simulation.builders import seeds

@@ -10,8 +10,8 @@ from typing import get_args
 
 import pytest
 
-from gossipchat.gossip.membership.events import SyncRequest
-from gossipchat.gossip.wire import frames
+from gossipchat.cluster.membership.events import SyncRequest
+from gossipchat.cluster.wire import frames
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import (
@@ -33,8 +33,8 @@ NOT_SIMULATED = (
     frames.LinkAck,
     frames.UnknownFrame,
 )
-"""``gossipchat.member.net.links`` handles these frames. It times out the handshake,
-treats a missing ``Close`` as a broken link and sends ``Clock`` periodically.
+"""``gossipchat.cluster.member.net.links`` handles these frames. It times out the
+handshake, treats a missing ``Close`` as a broken link and sends ``Clock`` periodically.
 ``LinkAck`` stands in for TCP's acknowledgments."""
 
 MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)

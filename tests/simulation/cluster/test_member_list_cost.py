@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import LinkLost
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.effects import LinkLost
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.wire.memberlist import (
     OUR_VSN,
     Alive,
     Dead,
@@ -24,7 +24,7 @@ from gossipchat.gossip.wire.memberlist import (
     Ping,
     Suspect,
 )
-from gossipchat.gossip.wire.serf import encode_tags
+from gossipchat.cluster.wire.serf import encode_tags
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.line_counts import count_lines
 

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import WarningRaised
-from gossipchat.gossip.membership.events import PacketReceived, StreamResponseReceived
-from gossipchat.gossip.membership.extensions.push_pull import Purpose, PushPullStream
-from gossipchat.gossip.wire.memberlist import Dead, PushPull, State
+from gossipchat.cluster.effects import WarningRaised
+from gossipchat.cluster.membership.events import PacketReceived, StreamResponseReceived
+from gossipchat.cluster.membership.extensions.push_pull import Purpose, PushPullStream
+from gossipchat.cluster.wire.memberlist import Dead, PushPull, State
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import LAB_NETWORK
 from tests.simulation.builders import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import MemberChanged, SyncRequest, TagsRequest
+from gossipchat.cluster.membership.events import MemberChanged, SyncRequest, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
 from tests.simulation.builders import ALIVE, DEAD

@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossipchat.gossip.membership.identity import KIND_TAG
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.wire.frames import Batches
+from gossipchat.cluster.membership.identity import KIND_TAG
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.wire.frames import Batches
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (

@@ -8,11 +8,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core import events as chat
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.config import ReplicationConfig
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.config import ReplicationConfig
 from testbed.simulator.cluster import EPOCH_MS, SimulatedNode
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (

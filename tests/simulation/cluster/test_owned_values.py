@@ -3,11 +3,11 @@
 import pytest
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.events import KeysChanged
-from gossipchat.gossip.kv.indexes import MAX_KEYS_PER_STEP
-from gossipchat.gossip.membership.events import AnnounceLeaveRequest
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.events import KeysChanged
+from gossipchat.cluster.kv.indexes import MAX_KEYS_PER_STEP
+from gossipchat.cluster.membership.events import AnnounceLeaveRequest
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import ALIVE, DEAD, SUSPECT
 

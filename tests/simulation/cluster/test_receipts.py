@@ -5,22 +5,22 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.events import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.core.events import (
     AskForReceipts,
     Receipt,
     ReceiptChanged,
     ReceiptRequest,
 )
-from gossipchat.chat.delivery.receipts import COPY_QUERY_INTERVAL
-from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.membership.events import SendPacket
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.routing.events import SendIfRoom
-from gossipchat.gossip.wire.datagrams import DatagramMessage, ReceiptQueryDatagram
-from gossipchat.gossip.wire.frames import Routed
-from gossipchat.gossip.wire.memberlist import decode
-from gossipchat.member.peer import Effect
-from gossipchat.node.machines import chat_of
+from gossipchat.chat.protocol.delivery.receipts import COPY_QUERY_INTERVAL
+from gossipchat.cluster.effects import RequestCompleted
+from gossipchat.cluster.member.peer import Effect
+from gossipchat.cluster.membership.events import SendPacket
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.routing.events import SendIfRoom
+from gossipchat.cluster.wire.datagrams import DatagramMessage, ReceiptQueryDatagram
+from gossipchat.cluster.wire.frames import Routed
+from gossipchat.cluster.wire.memberlist import decode
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.shapes import blocked_routes
 from tests.simulation.builders import send_messages, start_cluster

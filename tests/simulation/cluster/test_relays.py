@@ -5,10 +5,10 @@ from functools import partial
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.chat.core.events import ReceiptChanged
-from gossipchat.gossip.effects import LinkLost
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.routing.events import ReachabilityChanged
+from gossipchat.chat.protocol.core.events import ReceiptChanged
+from gossipchat.cluster.effects import LinkLost
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.routing.events import ReachabilityChanged
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (

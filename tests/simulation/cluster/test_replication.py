@@ -5,11 +5,11 @@ from collections.abc import Callable
 import pytest
 
 from gossipchat.base.types import EntryId
-from gossipchat.gossip.effects import BackfillRequest, LinkLost
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.machine import INVALID_BATCH_REASON
-from gossipchat.gossip.routing.events import Reachable
-from gossipchat.gossip.wire.frames import Batches, FeedRanges, Frame, Have, Lack
+from gossipchat.cluster.effects import BackfillRequest, LinkLost
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.machine import INVALID_BATCH_REASON
+from gossipchat.cluster.routing.events import Reachable
+from gossipchat.cluster.wire.frames import Batches, FeedRanges, Frame, Have, Lack
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (

@@ -12,15 +12,15 @@ from gossipchat.base.errors import (
     WaitTimeoutError,
 )
 from gossipchat.base.memory import MIB
-from gossipchat.gossip.membership.events import TagsRequest
-from gossipchat.gossip.requests.events import CancelCall
-from gossipchat.gossip.requests.messages import MAX_PAYLOAD_BYTES, RequestOutcome
-from gossipchat.gossip.requests.serving import MAX_LARGE_BYTES, MAX_REQUEST_BYTES
-from gossipchat.gossip.transfers.events import TrustTransfer
-from gossipchat.gossip.transfers.machine import IDLE, IDLE_TIMEOUT, RELAY_WINDOW
-from gossipchat.gossip.transfers.messages import PathReady, encode_message
-from gossipchat.gossip.wire.frames import Frame, TransferSegment
-from gossipchat.library.hashing import owner_of
+from gossipchat.cluster.membership.events import TagsRequest
+from gossipchat.cluster.requests.events import CancelCall
+from gossipchat.cluster.requests.messages import MAX_PAYLOAD_BYTES, RequestOutcome
+from gossipchat.cluster.requests.serving import MAX_LARGE_BYTES, MAX_REQUEST_BYTES
+from gossipchat.cluster.transfers.events import TrustTransfer
+from gossipchat.cluster.transfers.machine import IDLE, IDLE_TIMEOUT, RELAY_WINDOW
+from gossipchat.cluster.transfers.messages import PathReady, encode_message
+from gossipchat.cluster.wire.frames import Frame, TransferSegment
+from gossipchat.library.keys.hashing import owner_of
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.request_scenarios import RequestScenario
 from testbed.simulator.requests import Handler

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from gossipchat.gossip.membership.events import MemberChanged, SyncRequest, TagsRequest
+from gossipchat.cluster.membership.events import MemberChanged, SyncRequest, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import ALIVE, SUSPECT, seeds
 

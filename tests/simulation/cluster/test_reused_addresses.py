@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import Status, TagsRequest
+from gossipchat.cluster.membership.events import Status, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import (
     ALIVE,

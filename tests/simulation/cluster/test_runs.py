@@ -2,8 +2,8 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.membership.identity import RUN_TAG
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.membership.identity import RUN_TAG
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import ALIVE, DEAD, LEFT, members_reported_as, seeds
 

@@ -6,12 +6,12 @@ import pytest
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import KEY_UNKNOWN
-from gossipchat.gossip.effects import RequestCompleted, WarningCleared, WarningRaised
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import MemberForgotten
-from gossipchat.gossip.membership.serf.serf import estimate_rtt
-from gossipchat.gossip.wire.keyring import format_key
+from gossipchat.cluster.effects import RequestCompleted, WarningCleared, WarningRaised
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import MemberForgotten
+from gossipchat.cluster.membership.serf.serf import estimate_rtt
+from gossipchat.cluster.wire.keyring import format_key
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import JoinClusterRequest
+from gossipchat.cluster.membership.events import JoinClusterRequest
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.teams import OWNER_HOST, SimulatedTeam
 from tests.simulation.builders import DEAD, members_reported_as

@@ -2,12 +2,12 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     ForgetMemberRequest,
     MemberChanged,
     Status,
 )
-from gossipchat.gossip.replication.events import Dial
+from gossipchat.cluster.replication.events import Dial
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.teams import SimulatedTeam
 

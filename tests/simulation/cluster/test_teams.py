@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.events import Persist
-from gossipchat.gossip.membership.events import MemberChanged, Status
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.frames import SignedKey
-from gossipchat.team.roster.statements import TeamRank
-from gossipchat.team.sync.keys import OLD_KEY_LIFETIME, SECRET_BYTES, ClusterKey
+from gossipchat.chat.protocol.core.events import Persist
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.chat.team.sync.keys import OLD_KEY_LIFETIME, SECRET_BYTES, ClusterKey
+from gossipchat.cluster.membership.events import MemberChanged, Status
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.wire.frames import SignedKey
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import (

@@ -12,10 +12,10 @@ from gossipchat.chat.model.presence_types import (
     SessionsChanged,
     SessionState,
 )
-from gossipchat.chat.presence.names import CHECK_INTERVAL
-from gossipchat.node.machines import chat_of
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import AccountId, PersonId
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.presence.names import CHECK_INTERVAL
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import AccountId, PersonId
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds
 

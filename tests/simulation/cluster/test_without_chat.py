@@ -4,11 +4,11 @@ from functools import partial
 
 import pytest
 
-from gossipchat.gossip.effects import SendOverLinks
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.frames import MembershipFrame, RosterStatements
+from gossipchat.cluster.effects import SendOverLinks
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.cluster.replication.events import SendFrames
+from gossipchat.cluster.wire.frames import MembershipFrame, RosterStatements
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import DEAD, members_reported_as
 from tests.simulation.cluster.relays import INTERNET, delivers_within

@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
-from gossipchat.gossip.membership.events import ListChange
-from gossipchat.member.monitoring.log_events import EventLog
+from gossipchat.cluster.member.monitoring.log_events import EventLog
+from gossipchat.cluster.membership.events import ListChange
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.trace import PACKET, Trace

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from testbed.simulator.experiments import LAB_NETWORK, Harness
 from testbed.simulator.shapes import blocked_routes
 

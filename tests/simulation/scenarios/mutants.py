@@ -15,11 +15,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.chat.core import events as chat
-from gossipchat.chat.delivery.incoming import messages_of
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import text_of
-from gossipchat.gossip.effects import (
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.chat.protocol.delivery.incoming import messages_of
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.team.stored import StoredTeam
+from gossipchat.chat.team.sync import events as team
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
@@ -28,23 +31,27 @@ from gossipchat.gossip.effects import (
     Notify,
     RequestCompleted,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author, FeedEnd, Segment
-from gossipchat.gossip.membership import events as membership
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.replication.health import WARNING_DELAY, Blockage, DeliveryHealth
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing import events as routing
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author, FeedEnd, Segment
+from gossipchat.cluster.membership import events as membership
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication import events as replication
+from gossipchat.cluster.replication.health import (
+    WARNING_DELAY,
+    Blockage,
+    DeliveryHealth,
+)
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing import events as routing
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     DeliveryQuestion,
     SendDatagram,
 )
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.wire.frames import (
     Batches,
     Claims,
     Digest,
@@ -53,10 +60,7 @@ from gossipchat.gossip.wire.frames import (
     RosterDigest,
     Routed,
 )
-from gossipchat.gossip.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect
-from gossipchat.team.stored import StoredTeam
-from gossipchat.team.sync import events as team
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.cluster.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect
 from testbed.simulator.cluster import Components
 from testbed.simulator.links import SimulatedLinks
 from testbed.simulator.nat_scenarios import RELAY_SCRIPT

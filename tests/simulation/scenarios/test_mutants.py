@@ -5,8 +5,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.replication.machine import Replication
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.replication.machine import Replication
 from testbed.simulator.cluster import Components
 from testbed.simulator.delivery_scenarios import BlockedScenario
 from testbed.simulator.invariants import (

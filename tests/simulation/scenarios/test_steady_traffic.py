@@ -11,7 +11,7 @@ from math import inf
 
 import pytest
 
-from gossipchat.gossip.replication.health import DeliveryHealth
+from gossipchat.cluster.replication.health import DeliveryHealth
 from testbed.simulator.cluster import Components, SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery import DeliveryChecker
 from testbed.simulator.delivery_rule import (

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.apps.tui.session_driver import SessionDriver
-from tests.unit.frontends.irc.builders import Server, texts
+from tests.unit.server.irc.builders import Server, texts
 
 DEATHS = {
     "not in chat": (),

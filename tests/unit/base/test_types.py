@@ -5,10 +5,10 @@ import pytest
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import UsageError
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import split_host_port
 from gossipchat.chat.model.validation import validate_text
-from gossipchat.team.identity.handles import suggest_handle, validate_handle
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.identity.handles import suggest_handle, validate_handle
 
 FORMAT_CHARACTERS = ["\u200b", "\u2060", "\u00ad", "\ufeff", "\u202e"]
 INVISIBLE_MARKS = ["\ufe0f", "\u034f", "\u17b5", "\u180b", "\U000e0100"]

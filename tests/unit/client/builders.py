@@ -4,7 +4,7 @@ from gossipchat.api import schema
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.spans import Spans, Text
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 
 def api_message(nick: str, text: str, spans: Spans | None = None) -> schema.Message:

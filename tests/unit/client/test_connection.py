@@ -26,7 +26,7 @@ from gossipchat.chat.model.spans import Text
 from gossipchat.client.connection import Client, connect
 from tests.privileges import requires_other_users
 from tests.reactors import reactor
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 NOBODY_UID = 65534
 

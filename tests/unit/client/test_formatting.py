@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.apps.cli.output import UNSAFE_JSON_CHARACTERS
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.spans import Spans
@@ -22,7 +23,6 @@ from gossipchat.client.formatting.text import (
     format_time,
     wrap_text,
 )
-from gossipchat.node.times import iso_time
 from tests.unit.client.builders import api_message
 
 TODAY = datetime(2023, 11, 14, 23, 0, tzinfo=UTC)

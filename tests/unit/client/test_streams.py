@@ -12,7 +12,7 @@ from gossipchat.base.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.client import Client, connect
 from gossipchat.client.connection import WINDOW_BYTES
 from tests.reactors import reactor
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 T = TypeVar("T")
 

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.cluster.member.changes import Change, ChangeKind, UserEvent
 from gossipchat.library.subscriptions import MAX_UNREAD_BYTES, Backlog
-from gossipchat.member.changes import Change, ChangeKind, UserEvent
 from tests.fakes import FakeNode
 
 ITEM_SIZE = 8000

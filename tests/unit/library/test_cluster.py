@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError
 
 import gossipchat
 from gossipchat import SlowConsumerError, TwistedCluster, UsageError
+from gossipchat.cluster.member.async_utils import Watchers, deferred
 from gossipchat.library import AsyncCluster, Cluster, owner_of
 from gossipchat.library.subscriptions import (
     ITEM_BYTES,
@@ -20,8 +21,7 @@ from gossipchat.library.subscriptions import (
     Subscription,
     TwistedSubscription,
 )
-from gossipchat.member.async_utils import Watchers, deferred
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 MAX_UNREAD = MAX_UNREAD_BYTES // ITEM_BYTES
 

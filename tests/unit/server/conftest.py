@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest_twisted
 
-from gossipchat.api.chat_api import ChatApi
-from gossipchat.frontends.socket import SocketFrontend
+from gossipchat.server.api.chat_api import ChatApi
+from gossipchat.server.socket import SocketFrontend
 from tests.fakes import FakeNode
 from tests.reactors import reactor
 

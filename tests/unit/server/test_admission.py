@@ -8,7 +8,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.cluster.member.net.connections import STRANGER_READ_BYTES
+from gossipchat.server.preauth_limits import (
     CLOSE_TIMEOUT,
     CLUSTER_SOCKET_RESERVE,
     FREE_FAILURES,
@@ -21,7 +22,6 @@ from gossipchat.frontends.preauth_limits import (
     SlotLimits,
     source_of,
 )
-from gossipchat.member.net.connections import STRANGER_READ_BYTES
 
 ATTACKER = "203.0.113.1"
 COLLEAGUE = "198.51.100.1"

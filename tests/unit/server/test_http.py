@@ -9,7 +9,7 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.testing import StringTransport
 from zope.interface import alsoProvides
 
-from gossipchat.frontends.http import SingleRequestChannel, send_text
+from gossipchat.server.http import SingleRequestChannel, send_text
 
 
 class ResetTransport(StringTransport):

@@ -15,7 +15,6 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
-from gossipchat.api.chat_api import ChatApi
 from gossipchat.api.handshake import (
     LOOPBACK_HOST,
     NONCE_BYTES,
@@ -25,21 +24,22 @@ from gossipchat.api.handshake import (
 )
 from gossipchat.client.connection import Client
 from gossipchat.client.loopback import connect_over_loopback
-from gossipchat.frontends.preauth_limits import (
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.api.chat_api import ChatApi
+from gossipchat.server.preauth_limits import (
     CLUSTER_SOCKET_RESERVE,
     GUARANTEED_CONNECTIONS,
 )
-from gossipchat.frontends.socket import (
+from gossipchat.server.socket import (
     MAX_HANDSHAKES,
     MAX_OVERFLOW_CONNECTIONS,
     OVERFLOW_TIMEOUT,
     LoopbackFrontend,
 )
-from gossipchat.member.net.reactor import INodeReactor
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
 from tests.reactors import reactor
-from tests.unit.frontends.builders import permissions
+from tests.unit.server.builders import permissions
 
 TIMEOUT = 30.0
 

@@ -11,18 +11,18 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
-from gossipchat.api.chat_api import ChatApi
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.client.connection import connect
-from gossipchat.frontends.socket import (
+from gossipchat.server.api.chat_api import ChatApi
+from gossipchat.server.socket import (
     MAX_CONNECTIONS,
     MAX_OVERFLOW_CONNECTIONS,
     SocketFrontend,
 )
 from tests.fakes import FakeNode
 from tests.reactors import reactor
-from tests.unit.frontends.builders import permissions
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.builders import permissions
+from tests.unit.server.conftest import ServedNode
 
 
 def raw_connection(path: Path) -> socket.socket:

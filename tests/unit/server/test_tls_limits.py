@@ -8,11 +8,11 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import AccumulatingProtocol, StringTransport
 
-from gossipchat.api.turns import TURN_BUDGET, Pacer
-from gossipchat.frontends.preauth_limits import FrontendTLSFactory
-from gossipchat.frontends.tls import generate_self_signed_pem, parse_tls_options
-from gossipchat.member.net.connections import limit_read_size
-from gossipchat.member.net.tls_screen import MAX_HANDSHAKE_BYTES
+from gossipchat.cluster.member.net.connections import limit_read_size
+from gossipchat.cluster.member.net.tls_screen import MAX_HANDSHAKE_BYTES
+from gossipchat.server.api.turns import TURN_BUDGET, Pacer
+from gossipchat.server.preauth_limits import FrontendTLSFactory
+from gossipchat.server.tls import generate_self_signed_pem, parse_tls_options
 from testbed.costly_tls import ForgingPeer
 from testbed.greetings import PADDING, client_hello, tls_extension
 

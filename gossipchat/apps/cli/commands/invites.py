@@ -213,7 +213,7 @@ def read_code(prompt: str) -> str:
     is right. On a terminal, an empty line ends a code that is mistyped.
     """
     from gossipchat.base.system.text_input import read_lines
-    from gossipchat.team.joining.join_code import may_continue
+    from gossipchat.chat.team.joining.join_code import may_continue
 
     is_typed = sys.stdin.isatty()
     if is_typed:

@@ -9,7 +9,7 @@ import click
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
+from gossipchat.api.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
 from gossipchat.apps.cli.completion import complete_nicks
 from gossipchat.apps.cli.group import Section, command
 from gossipchat.apps.cli.output import confirm, print_json, print_note, print_wrapped
@@ -26,9 +26,9 @@ from gossipchat.apps.cli.pipe import send_lines
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import UsageError
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.room_names import room_name
 from gossipchat.base.wording import pluralize
 from gossipchat.chat.model.typed_code import without_code
+from gossipchat.chat.room_names import room_name
 from gossipchat.client.formatting.text import escape_controls
 
 verbatim_option = click.option(

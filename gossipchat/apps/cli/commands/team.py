@@ -19,8 +19,8 @@ from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import ConfirmationNeededError, UsageError
+from gossipchat.chat.team.person import Role
 from gossipchat.client.formatting.text import escape_controls, format_time
-from gossipchat.team.person import Role
 
 SHORT_ID_DIGITS = 12
 

@@ -24,16 +24,16 @@ from gossipchat.apps.cli.output import (
 from gossipchat.apps.cli.parameters import data_option, json_option
 from gossipchat.apps.tui.background_node import start_login_item
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.system.autostart import login_item
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.system.interrupts import exit_on_termination
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.wording import format_size
 from gossipchat.client.connection import connect
 from gossipchat.client.formatting.text import format_table, format_time
+from gossipchat.server.autostart import login_item
 
 if TYPE_CHECKING:
-    from gossipchat.node.backup import SkippedFile
+    from gossipchat.chat.node.backup import SkippedFile
 
 AUTOSTART = CommandGroup(
     Section.NODE, "autostart", "Start the node when you log in.", default="status"
@@ -128,7 +128,7 @@ def backup(file: str, data_dir: Path, as_json: bool) -> None:
     If FILE is `-`, the archive goes to standard output, so that you can encrypt it.
     It includes the key-value store.
     """
-    from gossipchat.node.backup import stream_backup, write_backup
+    from gossipchat.chat.node.backup import stream_backup, write_backup
 
     is_standard_output = file == "-"
     if is_standard_output and sys.stdout.isatty():
@@ -168,7 +168,7 @@ def restore(file: str, data_dir: Path, as_json: bool) -> None:
     that will work again. When you start the node, it fetches newer messages from other
     members. If FILE is `-`, the archive comes from standard input.
     """
-    from gossipchat.node.backup import restore_backup
+    from gossipchat.chat.node.backup import restore_backup
 
     path = None if file == "-" else Path(file)
     if path is None and sys.stdin.isatty():

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from gossipchat.api.emoji import emoji_by_name, matching_emoji
 from gossipchat.apps.tui.full_screen.session import FullScreenSession
-from gossipchat.base.emoji import emoji_by_name, matching_emoji
 from gossipchat.chat.model.typed_code import is_in_code, open_fence
 
 MAX_SUGGESTIONS = 20

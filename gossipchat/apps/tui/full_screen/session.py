@@ -34,11 +34,11 @@ from gossipchat.base.warnings import (
     WENT_OFFLINE,
 )
 from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.team.person import PersonId
 from gossipchat.client.formatting.cluster import NOT_RESPONDING, format_since
 from gossipchat.client.formatting.messages import format_partition, format_unread_count
 from gossipchat.client.formatting.text import escape_controls
 from gossipchat.client.terminal import DEFAULT_COLUMNS
-from gossipchat.team.person import PersonId
 
 MAX_PENDING_SHOWN = 5
 """Maximum number of messages that are displayed while they wait to be sent."""

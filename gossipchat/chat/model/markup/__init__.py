@@ -29,8 +29,8 @@ from gossipchat.chat.model.markup.marks import apply_marks
 from gossipchat.chat.model.markup.mentions import add_mentions, has_at_sign, nicks_in
 from gossipchat.chat.model.spans import Mention, Spans, Text, walk
 from gossipchat.chat.model.typed_code import fenced_blocks
-from gossipchat.team.identity.handles import casefold_handle
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.handles import casefold_handle
+from gossipchat.chat.team.person import PersonId
 
 __all__ = ["find_mentions", "may_have_markup", "parse_markup"]
 

@@ -25,7 +25,7 @@ from gossipchat.chat.model.spans import (
     replace_text,
 )
 from gossipchat.chat.model.words import FoldedText, is_unspaced, stream_safe
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 HERE = "here"
 

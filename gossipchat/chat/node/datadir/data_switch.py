@@ -29,7 +29,7 @@ from gossipchat.base.system.data_files import (
     DataFile,
 )
 from gossipchat.base.system.files import move_file, path_exists, sync_directory
-from gossipchat.member.state_files import write_file
+from gossipchat.cluster.member.state_files import write_file
 
 FORMER_DIRECTORY = "former"
 

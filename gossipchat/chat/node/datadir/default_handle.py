@@ -2,7 +2,7 @@
 
 from gossipchat.base.system.platforms import login_name
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.identity.handles import MAX_HANDLE_CHARACTERS, suggest_handle
+from gossipchat.chat.team.identity.handles import MAX_HANDLE_CHARACTERS, suggest_handle
 
 SHARED_LOGINS = frozenset(
     {

@@ -6,9 +6,9 @@ from typing import Literal
 from msgspec import Struct
 
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
-from gossipchat.member.state_files import read_file
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.member.state_files import read_file
 
 MAX_UNLINKED = 16
 """Number of devices that were never linked whose keys survive a restart. Only for the

@@ -17,9 +17,13 @@ from msgspec import Struct, msgpack
 from gossipchat.base.errors import StorageError, check_data_format
 from gossipchat.base.system.data_files import TEAM_STATE_FILE
 from gossipchat.base.system.files import path_exists
-from gossipchat.member.config.settings import is_in_team
-from gossipchat.member.state_files import lost_team_advice, read_file, write_file
-from gossipchat.team.stored import StoredTeam, TeamRevision
+from gossipchat.chat.team.stored import StoredTeam, TeamRevision
+from gossipchat.cluster.member.config.settings import is_in_team
+from gossipchat.cluster.member.state_files import (
+    lost_team_advice,
+    read_file,
+    write_file,
+)
 
 FORMAT_VERSION = 3
 

@@ -1,5 +1,6 @@
 """
 What a chat node does for its people, beyond running the state machines.
 
-``gossipchat.node.chat_node`` creates these services. Start reading at ``messaging``.
+``gossipchat.chat.node.chat_node`` creates these services. Start reading at
+``messaging``.
 """

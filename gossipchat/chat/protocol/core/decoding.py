@@ -10,8 +10,6 @@ from msgspec.structs import asdict, replace
 
 from gossipchat.base.invisible import is_blank
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, Reference
-from gossipchat.chat.core.deletions import is_allowed_in
-from gossipchat.chat.core.encryption import KeyId, key_id_in
 from gossipchat.chat.model.bodies import (
     Amendment,
     Body,
@@ -38,9 +36,11 @@ from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.model.validation import clean_body, is_oversized
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.team.person import AccountId, PersonId
+from gossipchat.chat.protocol.core.deletions import is_allowed_in
+from gossipchat.chat.protocol.core.encryption import KeyId, key_id_in
+from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
 
 _AUTHOR_KEY_BYTES = 32
 

@@ -2,8 +2,8 @@
 Make messages erasable, and publish the keys that authorize erasing them.
 
 Publishing a message's *deletion key* lets every node erase the message's content. The
-hash of that key is called the message's *lock*. ``gossipchat.gossip.log.entry``
-describes both, and ``gossipchat.storage.messages.erasure`` does the erasing. This
+hash of that key is called the message's *lock*. ``gossipchat.cluster.log.entry``
+describes both, and ``gossipchat.chat.storage.messages.erasure`` does the erasing. This
 module decides what goes into an entry's header, which is never encrypted:
 
 - A message that can be deleted gets a lock of its own.
@@ -24,8 +24,6 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId, Reference
-from gossipchat.chat.core.events import SendRequest, StoredBatch
-from gossipchat.chat.core.state import LogView
 from gossipchat.chat.model.bodies import (
     WITHDRAWAL,
     Body,
@@ -38,11 +36,13 @@ from gossipchat.chat.model.bodies import (
     Written,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
-from gossipchat.gossip.log.feed import derive_deletion_key
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, PersonId
+from gossipchat.chat.protocol.core.events import SendRequest, StoredBatch
+from gossipchat.chat.protocol.core.state import LogView
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import SALT_BYTES, Entry, lock_of
+from gossipchat.cluster.log.feed import derive_deletion_key
 
 _PLACEHOLDERS: dict[str, Written] = {
     body.kind: body for body in (written(text="") for written in get_args(Written))

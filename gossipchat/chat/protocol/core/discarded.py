@@ -10,14 +10,14 @@ from copy import copy
 from hashlib import sha256
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.events import RoomRecord, StoredName
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import CutoffTip, ValidRanges, is_still_valid
-from gossipchat.gossip.log.device_limits import DeviceLimits
-from gossipchat.gossip.log.ranges import span
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.protocol.core.events import RoomRecord, StoredName
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import CutoffTip, ValidRanges, is_still_valid
+from gossipchat.cluster.log.device_limits import DeviceLimits
+from gossipchat.cluster.log.ranges import span
 
 
 class DiscardedEntries:

@@ -31,8 +31,13 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.chat.model.entries import Bytes32, Unsigned
-from gossipchat.gossip.wire.frames import FINGERPRINT_BYTES
-from gossipchat.team.encryption_keys import SEAL_OVERHEAD_BYTES, Readers, Seal, unseal
+from gossipchat.chat.team.encryption_keys import (
+    SEAL_OVERHEAD_BYTES,
+    Readers,
+    Seal,
+    unseal,
+)
+from gossipchat.cluster.wire.frames import FINGERPRINT_BYTES
 
 DOMAIN = b"gossipchat room 1\0"
 KEY_DOMAIN = b"gossipchat private 1\0"

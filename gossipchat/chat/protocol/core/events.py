@@ -2,7 +2,7 @@
 The events that the chat state machine handles and the effects that it returns.
 
 All of them are frozen values. Those that chat shares with replication and membership
-are defined in ``gossipchat.gossip.effects``.
+are defined in ``gossipchat.cluster.effects``.
 """
 
 from __future__ import annotations
@@ -14,16 +14,7 @@ from typing import NamedTuple
 from msgspec import Struct, field, msgpack
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName
-from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
-from gossipchat.chat.core.room_roster import Standing
-from gossipchat.chat.core.shared_items import (
-    HeldItem,
-    ReadPage,
-    SharedItem,
-    SharedRoomKeys,
-)
 from gossipchat.chat.model.bodies import SendableBody
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
@@ -31,26 +22,35 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.chat.model.rules import RuleKey, RuleValue
-from gossipchat.gossip import effects
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import ValidRanges
-from gossipchat.gossip.log.ranges import Ranges
-from gossipchat.gossip.membership.events import MemberSilent, PersistCounter
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire.datagrams import (
-    DatagramMessage,
-    SendDatagram,
-    SendIndirectly,
+from gossipchat.chat.protocol.core.encryption import Envelope, MessageCipher, RoomKey
+from gossipchat.chat.protocol.core.room_roster import Standing
+from gossipchat.chat.protocol.core.shared_items import (
+    HeldItem,
+    ReadPage,
+    SharedItem,
+    SharedRoomKeys,
 )
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.identity.statements import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.identity.statements import (
     NameStatement,
     PersistPeople,
     PersonRecord,
 )
-from gossipchat.team.person import OWNER, AccountId, PersonId
-from gossipchat.team.roster.admins import Admins
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.team.person import OWNER, AccountId, PersonId
+from gossipchat.chat.team.roster.admins import Admins
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster import effects
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import ValidRanges
+from gossipchat.cluster.log.ranges import Ranges
+from gossipchat.cluster.membership.events import MemberSilent, PersistCounter
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.datagrams import (
+    DatagramMessage,
+    SendDatagram,
+    SendIndirectly,
+)
 
 NO_GRANT = b""
 """The grant under which ``RoomSource`` files the statements that found a room, and the

@@ -9,17 +9,17 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.encryption import (
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.chat.protocol.core.encryption import (
     DIRECT_CONTEXT,
     Envelope,
     NodeCipher,
     RoomKey,
 )
-from gossipchat.chat.model.entries import try_decode
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.wire.frames import FINGERPRINT_BYTES
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import AccountId, PersonId
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.wire.frames import FINGERPRINT_BYTES
 
 
 class LocalDevice(NamedTuple):

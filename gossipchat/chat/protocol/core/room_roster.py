@@ -32,20 +32,18 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId
-from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomId
 from gossipchat.chat.model.entries import Bytes32, Unsigned, try_decode
-from gossipchat.gossip.log.chains import (
-    Anchor,
-    CutoffTip,
-    TipsByDevice,
-    anchors_by_feed,
+from gossipchat.chat.protocol.core.encryption import SEEN_TAG_BYTES, RoomId
+from gossipchat.chat.team.encryption_keys import Readers, SignedEncryptionKey
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, CheckedAccountId, PersonId, person_id
+from gossipchat.chat.team.roster.admins import admins_of
+from gossipchat.chat.team.roster.evaluation import (
+    TeamRoster,
+    evaluate,
+    evaluate_in_steps,
 )
-from gossipchat.team.encryption_keys import Readers, SignedEncryptionKey
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, CheckedAccountId, PersonId, person_id
-from gossipchat.team.roster.admins import admins_of
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate, evaluate_in_steps
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     RosterGrant,
     RosterStatement,
@@ -53,6 +51,12 @@ from gossipchat.team.roster.statements import (
     Team,
     TeamRank,
     UnreadableStatementError,
+)
+from gossipchat.cluster.log.chains import (
+    Anchor,
+    CutoffTip,
+    TipsByDevice,
+    anchors_by_feed,
 )
 
 MAX_MEMBERS = 250

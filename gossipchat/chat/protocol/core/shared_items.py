@@ -22,8 +22,6 @@ from msgspec import Meta, Raw, Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId
-from gossipchat.chat.core.encryption import KEY_BYTES, Envelope, NodeCipher, RoomId
-from gossipchat.chat.core.local_devices import LocalDevices
 from gossipchat.chat.model.entries import (
     Bytes32,
     EntryDraft,
@@ -31,10 +29,17 @@ from gossipchat.chat.model.entries import (
     Unsigned,
     try_decode,
 )
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.team.encryption_keys import Readers
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.encryption import (
+    KEY_BYTES,
+    Envelope,
+    NodeCipher,
+    RoomId,
+)
+from gossipchat.chat.protocol.core.local_devices import LocalDevices
+from gossipchat.chat.team.encryption_keys import Readers
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.entry import Entry
 
 MAX_ITEMS_PER_ENTRY = 256
 MAX_ROOM_KEYS_PER_ENTRY = 256

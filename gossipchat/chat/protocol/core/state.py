@@ -5,24 +5,24 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.discarded import DiscardedEntries
-from gossipchat.chat.core.encryption import NodeCipher
-from gossipchat.chat.core.events import Effect, StoredChat
-from gossipchat.chat.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.rules import Rules
-from gossipchat.gossip.effects import ExpiredEntries, StartTimer
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
-from gossipchat.gossip.log.clock import OrderClock
-from gossipchat.gossip.log.feed import Author, Feed, Segment
-from gossipchat.gossip.log.ranges import Ranges
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core.discarded import DiscardedEntries
+from gossipchat.chat.protocol.core.encryption import NodeCipher
+from gossipchat.chat.protocol.core.events import Effect, StoredChat
+from gossipchat.chat.protocol.core.local_devices import LocalDevice, LocalDevices
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import ExpiredEntries, StartTimer
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.chains import CutoffTip, cutoff_tips
+from gossipchat.cluster.log.clock import OrderClock
+from gossipchat.cluster.log.feed import Author, Feed, Segment
+from gossipchat.cluster.log.ranges import Ranges
+from gossipchat.cluster.membership.member_list import MemberList
 
 TimerCallback = Callable[..., list[Effect]]
 

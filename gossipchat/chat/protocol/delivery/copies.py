@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping
 from functools import lru_cache
 
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core.state import ChatState
-from gossipchat.gossip.log.feed import Feed
-from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.wire.datagrams import ReceiptDatagram
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.cluster.log.feed import Feed
+from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.wire.datagrams import ReceiptDatagram
 
 INTRODUCTION_SEQ = 1
 """The first entry of a feed only names its author, so it needs no confirmation."""

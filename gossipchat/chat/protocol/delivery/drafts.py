@@ -11,19 +11,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.decoding import formatting_of
-from gossipchat.chat.core.deletions import check_target
-from gossipchat.chat.core.events import (
-    BroadcastRequest,
-    JoinRoomRequest,
-    RevokeRequest,
-    RoomRequest,
-    SendRequest,
-    WriteRequest,
-)
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.bodies import MarkedUp, Redaction, Trait, alert_of
 from gossipchat.chat.model.conversation import (
     DirectConversation,
@@ -41,8 +29,20 @@ from gossipchat.chat.model.entries import (
 from gossipchat.chat.model.markup import find_mentions
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.model.validation import validate_body, validate_token
-from gossipchat.chat.private_rooms.room_actions import Step, changes_members
-from gossipchat.team.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.chat.protocol.core.decoding import formatting_of
+from gossipchat.chat.protocol.core.deletions import check_target
+from gossipchat.chat.protocol.core.events import (
+    BroadcastRequest,
+    JoinRoomRequest,
+    RevokeRequest,
+    RoomRequest,
+    SendRequest,
+    WriteRequest,
+)
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.room_actions import Step, changes_members
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.person import OWNER, Person, PersonId, PersonKind
 
 
 class _Pending(Struct, frozen=True, kw_only=True):

@@ -13,33 +13,33 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core.decoding import (
-    build_direct_message,
-    build_message,
-    decode_broadcasts,
-    decode_payload,
-)
-from gossipchat.chat.core.events import RoomRecord, StoredBatch, records_in
-from gossipchat.chat.core.shared_items import (
-    HeldItem,
-    SharedRoomKeys,
-    read_handover,
-    read_room_keys,
-)
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.bodies import MarkedUp, Notice, Redaction, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, try_decode
 from gossipchat.chat.model.markup import may_have_markup
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.gossip.effects import HandlingFailed
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.team.identity.statements import DeviceVersion, NameStatement
-from gossipchat.team.person import OWNER, AccountId
+from gossipchat.chat.protocol.core.decoding import (
+    build_direct_message,
+    build_message,
+    decode_broadcasts,
+    decode_payload,
+)
+from gossipchat.chat.protocol.core.events import RoomRecord, StoredBatch, records_in
+from gossipchat.chat.protocol.core.shared_items import (
+    HeldItem,
+    SharedRoomKeys,
+    read_handover,
+    read_room_keys,
+)
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.identity.statements import DeviceVersion, NameStatement
+from gossipchat.chat.team.person import OWNER, AccountId
+from gossipchat.cluster.effects import HandlingFailed
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.

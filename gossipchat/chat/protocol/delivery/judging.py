@@ -3,19 +3,19 @@
 from collections.abc import Iterable
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.bodies import RuleChange
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core.events import (
     ActionsJudged,
     Effect,
     JudgeActions,
     MessagesDiscarded,
     RuleChanged,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import RuleChange
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import Notify
-from gossipchat.team.roster.admins import admins_of
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.team.roster.admins import admins_of
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import Notify
 
 RETRY_DELAY = 5.0
 """Seconds before a step is repeated after a disk error."""

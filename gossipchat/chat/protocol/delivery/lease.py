@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from copy import copy
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.chat.core.events import StoredBatch
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.delivery.drafts import pack_broadcasts
-from gossipchat.gossip.effects import Moment
-from gossipchat.gossip.log.batch import Batch, sign_batch
-from gossipchat.gossip.log.entry import BROADCAST_KIND, Entry
-from gossipchat.gossip.replication.push_rate import work_for
+from gossipchat.chat.protocol.core.events import StoredBatch
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.delivery.drafts import pack_broadcasts
+from gossipchat.cluster.effects import Moment
+from gossipchat.cluster.log.batch import Batch, sign_batch
+from gossipchat.cluster.log.entry import BROADCAST_KIND, Entry
+from gossipchat.cluster.replication.push_rate import work_for
 
 
 class FeedLease:

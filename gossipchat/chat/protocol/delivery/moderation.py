@@ -9,8 +9,6 @@ across a partition.
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.chat.core.events import SendRequest
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.bodies import (
     Action,
     Addition,
@@ -29,8 +27,10 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room, is_group
 from gossipchat.chat.model.rules import RoomRules, rule_changed_by
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.team.person import PersonId
 
 
 class Moderation:

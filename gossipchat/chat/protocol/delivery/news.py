@@ -2,7 +2,7 @@
 Pass news to live streams, and decide how long they wait for a missing entry.
 
 Storage releases each feed's entries in order
-(``gossipchat.storage.messages.news_queue``). An entry that a member has offered is
+(``gossipchat.chat.storage.messages.news_queue``). An entry that a member has offered is
 worth waiting for, even if the connection is lost. Any other must not block a stream, so
 it is skipped after a few seconds, and is marked if it arrives after all. If retention
 has deleted it on other members, the streams also get a notice, whether or not any later
@@ -18,12 +18,12 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import MAX_SEQ, FeedId
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import Effect, WaitingFeed
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import Effect, WaitingFeed
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.delivery.reply_wait import BACKFILL_WAIT
+from gossipchat.cluster.effects import (
     MAX_LEARNED_FLOORS,
     ExpiredElsewhere,
     ExpiredEntries,
@@ -34,7 +34,7 @@ from gossipchat.gossip.effects import (
     HistoryFound,
     Notify,
 )
-from gossipchat.gossip.log.ranges import span
+from gossipchat.cluster.log.ranges import span
 
 CHECK_INTERVAL = 0.5
 """Seconds between checks while anything is waiting."""

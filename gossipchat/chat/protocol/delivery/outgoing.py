@@ -14,8 +14,8 @@ fails, every queued request is rejected. The batch's IDs are then reused, which 
 because no other node has seen them.
 
 Replication decides when to push a published batch, and the requests do not wait for
-that (see ``gossipchat.gossip.replication.push_rate``). Until then, the feed can be lent
-to a sender of broadcasts (see ``lease``).
+that (see ``gossipchat.cluster.replication.push_rate``). Until then, the feed can be
+lent to a sender of broadcasts (see ``lease``).
 """
 
 from collections import deque
@@ -36,31 +36,6 @@ from gossipchat.base.errors import (
 from gossipchat.base.memory import MIB
 from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import AuthorKey, EntryId, Reference
-from gossipchat.chat.core.deletions import DeletionHeaders, DeletionSecrets
-from gossipchat.chat.core.events import (
-    BroadcastRequest,
-    LeaveRoomRequest,
-    RevokeRequest,
-    SendRequest,
-    StoredBatch,
-    WriteRequest,
-    records_in,
-)
-from gossipchat.chat.core.local_devices import LocalDevice
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.delivery.drafts import (
-    Drafter,
-    KeylessJoin,
-    PackedEntries,
-    Pending,
-    ReadyEntry,
-    Signable,
-    UnencryptedMessage,
-    UnplannedChange,
-    ready_entry,
-)
-from gossipchat.chat.delivery.grouping import Grouping
-from gossipchat.chat.delivery.lease import FeedLease
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Action,
@@ -78,14 +53,43 @@ from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.chat.private_rooms.room_actions import Additions, RoomActions, Step
-from gossipchat.chat.private_rooms.sender_keys import SenderKeys
-from gossipchat.gossip.effects import RequestCompleted, RequestRejected
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.deletions import DeletionHeaders, DeletionSecrets
+from gossipchat.chat.protocol.core.events import (
+    BroadcastRequest,
+    LeaveRoomRequest,
+    RevokeRequest,
+    SendRequest,
+    StoredBatch,
+    WriteRequest,
+    records_in,
+)
+from gossipchat.chat.protocol.core.local_devices import LocalDevice
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.delivery.drafts import (
+    Drafter,
+    KeylessJoin,
+    PackedEntries,
+    Pending,
+    ReadyEntry,
+    Signable,
+    UnencryptedMessage,
+    UnplannedChange,
+    ready_entry,
+)
+from gossipchat.chat.protocol.delivery.grouping import Grouping
+from gossipchat.chat.protocol.delivery.lease import FeedLease
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.protocol.private_rooms.room_actions import (
+    Additions,
+    RoomActions,
+    Step,
+)
+from gossipchat.chat.protocol.private_rooms.sender_keys import SenderKeys
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.effects import RequestCompleted, RequestRejected
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
 
 MAX_BATCH_BODY_BYTES = 160 * 1024
 """Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""

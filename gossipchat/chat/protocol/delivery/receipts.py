@@ -22,21 +22,21 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, NodeName
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import Effect, Receipt
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.delivery.copies import Copies
-from gossipchat.chat.delivery.reply_wait import ReplyWait
 from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.gossip.effects import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import Effect, Receipt
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.delivery.copies import Copies
+from gossipchat.chat.protocol.delivery.reply_wait import ReplyWait
+from gossipchat.cluster.effects import (
     Notify,
     RequestCompleted,
     RequestRejected,
 )
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.membership.events import MemberSilent, Status
-from gossipchat.gossip.membership.member_list import ListedMember, NodeChange
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.membership.events import MemberSilent, Status
+from gossipchat.cluster.membership.member_list import ListedMember, NodeChange
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
     ReceiptQueryDatagram,

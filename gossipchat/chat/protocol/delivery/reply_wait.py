@@ -8,7 +8,7 @@ is still catching up, and then shows the remaining replies with the ``gap`` flag
 
 from math import inf
 
-from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.protocol.core.state import ChatState
 
 BACKFILL_WAIT = 10.0
 """Seconds for which replies are held after the latest backfilled entry, or after a

@@ -19,18 +19,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import (
-    Effect,
-    LocalInput,
-    LocalTyping,
-    PersonTyping,
-    RemoteInput,
-    SendRequest,
-)
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.delivery.moderation import Moderation
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -39,14 +28,25 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
 from gossipchat.chat.model.entries import try_decode
-from gossipchat.chat.presence.tracker import PresenceTable
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
-from gossipchat.gossip.wire.datagrams import SendDatagram, TypingDatagram
-from gossipchat.team.encryption_keys import Readers
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.events import (
+    Effect,
+    LocalInput,
+    LocalTyping,
+    PersonTyping,
+    RemoteInput,
+    SendRequest,
+)
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.delivery.moderation import Moderation
+from gossipchat.chat.protocol.presence.tracker import PresenceTable
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.encryption_keys import Readers
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.cluster.wire.datagrams import SendDatagram, TypingDatagram
 
 DOMAIN = b"gossipchat typing 1\0"
 

@@ -24,20 +24,20 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.protocol.core.events import (
     ApplyRemoval,
     Effect,
     MessagesDiscarded,
     RemovalApplied,
     StoredName,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.gossip.effects import Notify, ValidEntriesChanged
-from gossipchat.gossip.log.chains import ValidRanges
-from gossipchat.gossip.log.ranges import NO_RANGES, span
-from gossipchat.team.identity.statements import PersonRecord
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.team.identity.statements import PersonRecord
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import Notify, ValidEntriesChanged
+from gossipchat.cluster.log.chains import ValidRanges
+from gossipchat.cluster.log.ranges import NO_RANGES, span
 
 REPAIRS_PER_TURN = 16
 """Maximum number of names that are reapplied in one reactor turn after a device's

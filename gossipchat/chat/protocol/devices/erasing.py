@@ -10,12 +10,12 @@ starts again if the node crashes.
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 
-from gossipchat.base.room_names import RoomName
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import Effect
-from gossipchat.chat.core.local_devices import LocalDevice
-from gossipchat.chat.core.state import ChatState
-from gossipchat.gossip.effects import Notify
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import Effect
+from gossipchat.chat.protocol.core.local_devices import LocalDevice
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.room_names import RoomName
+from gossipchat.cluster.effects import Notify
 
 POLL_INTERVAL = 0.1
 """Seconds between checks whether the rest of chat has finished using the keys."""

@@ -28,11 +28,16 @@ from msgspec import msgpack
 
 from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import DIRECT_CONTEXT, Envelope, NodeCipher
-from gossipchat.chat.core.events import Effect, StoredBatch
-from gossipchat.chat.core.local_devices import LocalDevice
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.encryption import (
+    DIRECT_CONTEXT,
+    Envelope,
+    NodeCipher,
+)
+from gossipchat.chat.protocol.core.events import Effect, StoredBatch
+from gossipchat.chat.protocol.core.local_devices import LocalDevice
+from gossipchat.chat.protocol.core.shared_items import (
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
     HeldItem,
@@ -43,12 +48,11 @@ from gossipchat.chat.core.shared_items import (
     read_handover,
     write_handover,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
 
 SEND_DELAY = 0.1
 """Seconds for which keys and preferences are collected before they are sent to the

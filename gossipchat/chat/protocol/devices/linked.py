@@ -13,24 +13,24 @@ from functools import partial
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core import events
-from gossipchat.chat.core.decoding import Senders, build_direct_message
-from gossipchat.chat.core.encryption import (
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.decoding import Senders, build_direct_message
+from gossipchat.chat.protocol.core.encryption import (
     DIRECT_CONTEXT,
     Envelope,
     NodeCipher,
     open_with_key,
 )
-from gossipchat.chat.core.events import Effect, StoredBatch
-from gossipchat.chat.core.local_devices import LocalDevice
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.devices.handovers import RETRY_DELAY, Handovers
-from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.team.identity.hosted import HostedKeys, account_of
-from gossipchat.team.person import OWNER, AccountId, PersonId
+from gossipchat.chat.protocol.core.events import Effect, StoredBatch
+from gossipchat.chat.protocol.core.local_devices import LocalDevice
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.devices.handovers import RETRY_DELAY, Handovers
+from gossipchat.chat.team.identity.hosted import HostedKeys, account_of
+from gossipchat.chat.team.person import OWNER, AccountId, PersonId
+from gossipchat.cluster.log.batch import Batch
 
 Append = Callable[[Iterable[EntryDraft], AuthorKey], list[Effect]]
 """Queues entries for signing by a local device, and returns the effects."""

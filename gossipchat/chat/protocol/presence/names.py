@@ -15,20 +15,20 @@ from msgspec import msgpack
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.events import Effect, Persist
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.team.identity.handles import suggest_handle
-from gossipchat.team.identity.statements import DeviceVersion, NameStatement
-from gossipchat.team.person import (
+from gossipchat.chat.protocol.core.events import Effect, Persist
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.team.identity.handles import suggest_handle
+from gossipchat.chat.team.identity.statements import DeviceVersion, NameStatement
+from gossipchat.chat.team.person import (
     OWNER,
     PersonChanged,
     PersonId,
     PersonKind,
     ServerChanged,
 )
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.log.batch import Batch
 
 CHECK_INTERVAL = 60.0
 """Seconds between checks that the log still contains the local people's statements."""

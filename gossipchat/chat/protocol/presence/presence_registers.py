@@ -10,15 +10,15 @@ from math import inf
 from msgspec import msgpack
 
 from gossipchat.base.types import MAX_SEQ
-from gossipchat.chat.core.events import Effect
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.presence_types import Profile
-from gossipchat.gossip.effects import Publish
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry, clamp_wall_ms
-from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS, Author
-from gossipchat.team.person import AccountId
+from gossipchat.chat.protocol.core.events import Effect
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.team.person import AccountId
+from gossipchat.cluster.effects import Publish
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry, clamp_wall_ms
+from gossipchat.cluster.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 
 PUBLISH_INTERVAL = 1.0
 """Minimum seconds between two presence updates to other nodes."""

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from gossipchat.base.errors import UsageError
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.presence_types import Presence, Profile, SessionState
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.team.person import AccountId
+from gossipchat.chat.team.person import AccountId
+from gossipchat.cluster.log.batch import Batch
 
 # This limit ensures that every accepted profile fits in a register entry.
 MAX_NOTE_BYTES = 200

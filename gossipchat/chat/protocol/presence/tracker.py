@@ -22,27 +22,27 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
-from gossipchat.chat.core.events import Effect
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.presence_types import (
     Presence,
     Profile,
     SessionsChanged,
     SessionState,
 )
-from gossipchat.chat.presence.presence_registers import LocalRegisters
-from gossipchat.chat.presence.profiles import (
+from gossipchat.chat.protocol.core.events import Effect
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.presence.presence_registers import LocalRegisters
+from gossipchat.chat.protocol.presence.profiles import (
     combine_devices,
     combine_sessions,
     profiles_in,
     validate_state,
 )
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import clamp_wall_ms
-from gossipchat.gossip.membership.events import NameChanged, Status
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import clamp_wall_ms
+from gossipchat.cluster.membership.events import NameChanged, Status
+from gossipchat.cluster.membership.member_list import MembersChanged
 
 
 class _Node(Struct):

@@ -3,7 +3,8 @@ Manage the members and keys of private rooms.
 
 Three modules decide who may read a room:
 
-- ``gossipchat.chat.core.room_roster`` computes its members from signed statements.
+- ``gossipchat.chat.protocol.core.room_roster`` computes its members from signed
+  statements.
 - ``sender_keys`` encrypts new messages for exactly those members' devices.
 - ``room_sharing`` sends earlier keys to the people who were invited with history.
 

@@ -11,19 +11,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from gossipchat.base.memory import MIB, MemoryCap
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
-from gossipchat.chat.core.events import KeyOwner, KeyRecipient, RoomRecord, RoomSender
-from gossipchat.chat.core.room_roster import (
-    MAX_READERS,
-    TAGS_BESIDE_MAX_READERS,
-    TAGS_PER_READER,
-    MembershipId,
-    RoomRoster,
-    RoomStatement,
-    Standing,
-)
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.room_view import (
     Continuation,
@@ -33,10 +21,27 @@ from gossipchat.chat.model.room_view import (
     RoomReader,
     RoomState,
 )
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.statements import Team, TeamRank
+from gossipchat.chat.protocol.core.encryption import SEEN_TAG_BYTES, RoomKey
+from gossipchat.chat.protocol.core.events import (
+    KeyOwner,
+    KeyRecipient,
+    RoomRecord,
+    RoomSender,
+)
+from gossipchat.chat.protocol.core.room_roster import (
+    MAX_READERS,
+    TAGS_BESIDE_MAX_READERS,
+    TAGS_PER_READER,
+    MembershipId,
+    RoomRoster,
+    RoomStatement,
+    Standing,
+)
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.statements import Team, TeamRank
 
 MAX_STATEMENT_BYTES = 32 * MIB
 """Memory limit for a room's statements. One person can use half of it, which is about

@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Mapping
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, Reference
-from gossipchat.chat.core.room_roster import RoomStatement
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.conversation import PrivateRoom, is_group
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomReader, RoomState
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.room_roster import RoomStatement
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
 
 
 class RoomAccess:

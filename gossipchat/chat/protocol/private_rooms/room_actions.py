@@ -15,39 +15,39 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.memory import KIB
-from gossipchat.base.room_names import new_private_room_name
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.bodies import Invitation, Kick, RoleChange, RosterNotice
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.entries import EntryDraft
+from gossipchat.chat.protocol.core.events import (
     CreateRoomRequest,
     JoinRoomRequest,
     LeaveRoomRequest,
     RoomRequest,
     SendRequest,
 )
-from gossipchat.chat.core.room_roster import (
+from gossipchat.chat.protocol.core.room_roster import (
     MAX_MEMBERS,
     AccountHost,
     RoomTerms,
     new_room,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import Invitation, Kick, RoleChange, RosterNotice
-from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.chat.model.entries import EntryDraft
-from gossipchat.chat.private_rooms.known_room import KnownRoom, RoomSnapshot
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.chat.private_rooms.room_signer import (
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom, RoomSnapshot
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.protocol.private_rooms.room_signer import (
     RoomSigner,
     change_entry,
     has_space,
     snapshot_entries,
 )
-from gossipchat.chat.private_rooms.sender_keys import SenderKeys
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.team.person import OWNER, Person, PersonId
-from gossipchat.team.roster.changes import sign_grant
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.private_rooms.sender_keys import SenderKeys
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.room_names import new_private_room_name
+from gossipchat.chat.team.person import OWNER, Person, PersonId
+from gossipchat.chat.team.roster.changes import sign_grant
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.statements import TeamRank
 
 ROOM_RESERVE_BYTES = 64 * KIB
 """The memory for summaries that must be free before an account can create a room."""

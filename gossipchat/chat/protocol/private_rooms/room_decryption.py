@@ -6,11 +6,15 @@ These functions change nothing, so storage can call them from its own thread.
 
 from msgspec.structs import replace
 
-from gossipchat.chat.core.decoding import Senders, build_message, decode_payload
-from gossipchat.chat.core.encryption import MessageCipher
-from gossipchat.chat.core.events import KeyOwner
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
+from gossipchat.chat.protocol.core.decoding import (
+    Senders,
+    build_message,
+    decode_payload,
+)
+from gossipchat.chat.protocol.core.encryption import MessageCipher
+from gossipchat.chat.protocol.core.events import KeyOwner
+from gossipchat.cluster.log.batch import Batch
 
 
 def decrypt_entry(

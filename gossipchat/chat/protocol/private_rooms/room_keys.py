@@ -15,14 +15,14 @@ from msgspec.structs import replace
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.memory import MIB, LruCache
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core.decoding import key_id_of
-from gossipchat.chat.core.encryption import KeyId, MessageCipher, RoomKey
-from gossipchat.chat.core.events import KeyOwner, RoomSender
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.room_decryption import decrypt_entry
-from gossipchat.gossip.effects import BackfillRequest, Gap
-from gossipchat.gossip.log.batch import Batch
+from gossipchat.chat.protocol.core.decoding import key_id_of
+from gossipchat.chat.protocol.core.encryption import KeyId, MessageCipher, RoomKey
+from gossipchat.chat.protocol.core.events import KeyOwner, RoomSender
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.room_decryption import decrypt_entry
+from gossipchat.cluster.effects import BackfillRequest, Gap
+from gossipchat.cluster.log.batch import Batch
 
 MAX_CACHE_BYTES = 6 * MIB
 """Memory for the cached keys of all rooms."""

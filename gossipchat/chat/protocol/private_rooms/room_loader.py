@@ -16,25 +16,25 @@ from hashlib import sha256
 
 from gossipchat.base.memory import MIB, MemoryCap
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.encryption import RoomKey, open_with_key
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.protocol.core.encryption import RoomKey, open_with_key
+from gossipchat.chat.protocol.core.events import (
     NO_GRANT,
     UNKNOWN_GRANT,
     RoomRecord,
     RoomSource,
     StoredRecord,
 )
-from gossipchat.chat.core.room_roster import (
+from gossipchat.chat.protocol.core.room_roster import (
     MAX_CONTINUATIONS,
     RoomChange,
     RoomRoster,
     RoomStatement,
     evaluate_room,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.private_rooms.known_room import KnownRoom, RoomSnapshot
-from gossipchat.team.roster.statements import TeamRank, statement_signer
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom, RoomSnapshot
+from gossipchat.chat.team.roster.statements import TeamRank, statement_signer
 
 MAX_UNAUTHORIZED_BYTES = 16 * MIB
 """Memory limit for the records that have to be read before their authority is known:

@@ -18,23 +18,27 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.core.events import (
     Effect,
     FindRoomKeys,
     KeyRecipient,
     Persist,
     RoomKeysFound,
 )
-from gossipchat.chat.core.shared_items import write_room_keys
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.devices.handovers import RETRY_DELAY, SEND_DELAY, Handovers
-from gossipchat.chat.devices.linked import Append, LinkedDevices
-from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.team.encryption_keys import Readers
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.shared_items import write_room_keys
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.devices.handovers import (
+    RETRY_DELAY,
+    SEND_DELAY,
+    Handovers,
+)
+from gossipchat.chat.protocol.devices.linked import Append, LinkedDevices
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
+from gossipchat.chat.team.encryption_keys import Readers
+from gossipchat.chat.team.person import PersonId
 
 
 class RoomSharing:

@@ -8,8 +8,10 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.memory import Key, MemoryCap
-from gossipchat.chat.core.encryption import Envelope, RoomKey
-from gossipchat.chat.core.room_roster import (
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryDraft, EntryKind
+from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
+from gossipchat.chat.protocol.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_TIP_CONTINUATIONS,
     RATIFIED_PER_STATEMENT,
@@ -17,24 +19,22 @@ from gossipchat.chat.core.room_roster import (
     RoomStatement,
     RoomTerms,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryDraft, EntryKind
-from gossipchat.chat.private_rooms.known_room import (
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import (
     MAX_STATEMENT_BYTES,
     KnownRoom,
     RoomSnapshot,
 )
-from gossipchat.gossip.log.chains import CutoffTip, TipsByDevice
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.changes import sign_grant, statements_to_review
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
+from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     RosterGrant,
     RosterStatement,
     StatementId,
     TeamRank,
 )
+from gossipchat.cluster.log.chains import CutoffTip, TipsByDevice
 
 REMOVAL_RESERVE_BYTES = MAX_STATEMENT_BYTES // 8
 """The part of a room's memory that an admin's additions must leave unused, so that

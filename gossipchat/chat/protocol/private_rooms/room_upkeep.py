@@ -5,19 +5,19 @@ from contextlib import suppress
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.room_roster import RoomStatement
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.chat.private_rooms.room_signer import (
+from gossipchat.chat.protocol.core.room_roster import RoomStatement
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.protocol.private_rooms.room_signer import (
     RoomSigner,
     change_entry,
     snapshot_entries,
 )
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import TeamRank
 
 
 class RoomUpkeep:

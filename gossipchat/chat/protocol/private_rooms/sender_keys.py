@@ -9,14 +9,14 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core.encryption import NONCE_BYTES, MessageCipher, RoomKey
-from gossipchat.chat.core.room_roster import RoomStatement
-from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.room_access import RoomAccess
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.encryption import NONCE_BYTES, MessageCipher, RoomKey
+from gossipchat.chat.protocol.core.room_roster import RoomStatement
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
+from gossipchat.chat.team.person import PersonId
 
 
 class SenderKeys:

@@ -31,12 +31,14 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, StorageError, UsageError
 from gossipchat.base.memory import MIB, LruCache, MemoryCap, MemoryUsage
-from gossipchat.base.room_names import RoomName, new_private_room_name
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.base.warnings import ROSTER_UNREADABLE, Problem
-from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.room_view import PrivateRoomSummary
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.core.events import (
     MAX_ROOM_NAMES,
     CheckedRoom,
     Effect,
@@ -46,16 +48,14 @@ from gossipchat.chat.core.events import (
     RoomsChecked,
     RoomSender,
 )
-from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.chat.private_rooms.known_room import KnownRoom
-from gossipchat.chat.private_rooms.room_decryption import decrypt_stored
-from gossipchat.chat.private_rooms.room_keys import RoomKeys
-from gossipchat.chat.private_rooms.room_loader import RoomLoader, Steps
-from gossipchat.gossip.effects import Notify
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.state import ChatState
+from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
+from gossipchat.chat.protocol.private_rooms.room_decryption import decrypt_stored
+from gossipchat.chat.protocol.private_rooms.room_keys import RoomKeys
+from gossipchat.chat.protocol.private_rooms.room_loader import RoomLoader, Steps
+from gossipchat.chat.room_names import RoomName, new_private_room_name
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.effects import Notify
 
 MAX_CACHE_BYTES = 48 * MIB
 """Memory for loaded rooms. A room of 200 people takes about 8 MiB after ten years."""

@@ -17,12 +17,12 @@ from gossipchat.base.errors import (
 from gossipchat.base.system.database_errors import ERROR_MESSAGES
 from gossipchat.base.system.files import restrict_to_owner, sync_directory
 from gossipchat.base.types import AuthorKey, Reference
-from gossipchat.chat.core.shared_items import AUTHOR_PREFIX_BYTES
 from gossipchat.chat.model.bodies import MessageKind, WithText, kinds_of
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.rules import Rule
-from gossipchat.gossip.log.batch import PREV_OFFSET
+from gossipchat.chat.protocol.core.shared_items import AUTHOR_PREFIX_BYTES
+from gossipchat.cluster.log.batch import PREV_OFFSET
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""

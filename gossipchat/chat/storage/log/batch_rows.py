@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.log.batch import Batch, verify_batch, verify_chained
-from gossipchat.gossip.log.entry import GENESIS
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.replication.events import CorruptionFound
+from gossipchat.cluster.log.batch import Batch, verify_batch, verify_chained
+from gossipchat.cluster.log.entry import GENESIS
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.replication.events import CorruptionFound
 
 SELECT_BATCHES = """
     SELECT feed, first, last, tip, encoded

@@ -6,15 +6,15 @@ from contextlib import suppress
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.feed import Feed, Root, Segment
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     PREV_HASH,
     fetch_value,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.log.batch_rows import BatchRow, check_row
+from gossipchat.chat.storage.log.batch_rows import BatchRow, check_row
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.feed import Feed, Root, Segment
 
 _SELECT_SEGMENT = f"""
     SELECT (SELECT {PREV_HASH} FROM batches WHERE feed = ?1 AND first = ?2),

@@ -9,7 +9,7 @@ Continuing the feed would then reuse entry IDs.
 To notice this, storage recreates an empty *marker file* whenever it opens or closes
 the database, and records the file's inode number and change time in the database. No
 program that copies files can reproduce those. A snapshot of a whole disk does, and is
-left to ``gossipchat.gossip.replication.forks``.
+left to ``gossipchat.cluster.replication.forks``.
 """
 
 import sqlite3
@@ -21,16 +21,16 @@ from msgspec import msgpack
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.files import sync_directory
 from gossipchat.base.types import FeedId
-from gossipchat.chat.core.events import StoredBatch
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Feed, FeedEnd
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import StoredBatch
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     to_signed,
 )
-from gossipchat.team.person import OWNER
+from gossipchat.chat.team.person import OWNER
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Feed, FeedEnd
 
 MARKER_SUFFIX = ".marker"
 

@@ -19,14 +19,12 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.chat.core.events import JudgeActions
 from gossipchat.chat.model.authority import ActionVerdict, Judge
 from gossipchat.chat.model.bodies import Replacing, RuleChange
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import sets_rule, winning_change
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.feed import Feed
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import JudgeActions
+from gossipchat.chat.storage.engine.database import (
     IS_UNPROVEN,
     fetch_value,
     get_mark,
@@ -34,9 +32,11 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.log.feeds import read_branches, read_tip
-from gossipchat.storage.messages.rows import try_decode_message
-from gossipchat.team.roster.admins import Admins
+from gossipchat.chat.storage.log.feeds import read_branches, read_tip
+from gossipchat.chat.storage.messages.rows import try_decode_message
+from gossipchat.chat.team.roster.admins import Admins
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.feed import Feed
 
 MAX_JUDGED_PER_STEP = 256
 """Maximum number of actions that are judged in one transaction. Chat applies them in

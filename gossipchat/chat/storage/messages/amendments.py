@@ -21,7 +21,6 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core.deletions import empty_body
 from gossipchat.chat.model.bodies import (
     WRITTEN_KINDS,
     Amendment,
@@ -40,7 +39,8 @@ from gossipchat.chat.model.conversation import Conversation, Room
 from gossipchat.chat.model.message import ChatMessage, MessageChange
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.chat.model.rules import Rule, subject_of
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.deletions import empty_body
+from gossipchat.chat.storage.engine.database import (
     IS_PIN,
     IS_REMOVAL,
     TARGET_ORDER_KEY,
@@ -48,10 +48,18 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.reader import NEWEST_FIRST, Reader, in_display_order
-from gossipchat.storage.messages.scopes import ConversationScope, Scope, scope_filter
-from gossipchat.storage.messages.shared_results import size_of_messages
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.messages.reader import (
+    NEWEST_FIRST,
+    Reader,
+    in_display_order,
+)
+from gossipchat.chat.storage.messages.scopes import (
+    ConversationScope,
+    Scope,
+    scope_filter,
+)
+from gossipchat.chat.storage.messages.shared_results import size_of_messages
+from gossipchat.chat.team.person import PersonId
 
 MAX_TARGETS_PER_QUERY = 500
 """Maximum number of references that one query looks up amendments for."""

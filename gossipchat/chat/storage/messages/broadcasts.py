@@ -31,23 +31,23 @@ from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.memory import text_size
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core.decoding import decode_broadcasts
-from gossipchat.chat.core.events import Broadcast
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.decoding import decode_broadcasts
+from gossipchat.chat.protocol.core.events import Broadcast
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.news_queue import (
+from gossipchat.chat.storage.messages.news_queue import (
     Item,
     NewsKind,
     ReleasedItem,
     has_history_since,
 )
-from gossipchat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.cluster.log.clock import COUNTER_BITS
 
 RANDOM_BITS = 20
 

@@ -7,17 +7,21 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.bodies import HISTORY_KINDS
 from gossipchat.chat.model.conversation import Conversation, DirectConversation, Room
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rule
-from gossipchat.storage.engine.database import IS_TOPIC, kind_in
-from gossipchat.storage.messages.reader import MAX_INTEGER, NEWEST_FIRST, Reader
-from gossipchat.storage.messages.rows import conversation_from_id
-from gossipchat.storage.messages.scopes import Scope, conversations_in, scope_filter
-from gossipchat.team.person import PersonId
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.engine.database import IS_TOPIC, kind_in
+from gossipchat.chat.storage.messages.reader import MAX_INTEGER, NEWEST_FIRST, Reader
+from gossipchat.chat.storage.messages.rows import conversation_from_id
+from gossipchat.chat.storage.messages.scopes import (
+    Scope,
+    conversations_in,
+    scope_filter,
+)
+from gossipchat.chat.team.person import PersonId
 
 MAX_CONVERSATIONS = 10_000
 """Maximum number of conversations that are listed. That is more than two new rooms a

@@ -9,8 +9,8 @@ No query reads that table, and retention, erasure and forks already take care of
 rows. Clearing the flag makes the message due, so that it is revealed with a new arrival
 number. The batches themselves never change.
 
-See ``gossipchat.chat.devices.discarding``. All functions must be called inside a
-transaction.
+See ``gossipchat.chat.protocol.devices.discarding``. All functions must be called inside
+a transaction.
 """
 
 import json
@@ -22,28 +22,28 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import MAX_SEQ, AuthorKey
-from gossipchat.chat.core.discarded import digest_of, valid_names
-from gossipchat.chat.core.events import ApplyRemoval, StoredName, records_in
 from gossipchat.chat.model.bodies import MessageKind, Redaction
 from gossipchat.chat.model.conversation import is_direct
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.chains import ValidRanges, is_still_valid
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.discarded import digest_of, valid_names
+from gossipchat.chat.protocol.core.events import ApplyRemoval, StoredName, records_in
+from gossipchat.chat.storage.engine.database import (
     REBUILD_FOLLOWERS,
     pack_reference,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.log.feeds import read_batches_by
-from gossipchat.storage.messages.rows import (
+from gossipchat.chat.storage.log.feeds import read_batches_by
+from gossipchat.chat.storage.messages.rows import (
     conversation_from_id,
     message_from_row,
     select_messages,
 )
-from gossipchat.team.identity.statements import MAX_FORMER_DEVICE_NUMBER
-from gossipchat.team.person import OWNER
+from gossipchat.chat.team.identity.statements import MAX_FORMER_DEVICE_NUMBER
+from gossipchat.chat.team.person import OWNER
+from gossipchat.cluster.log.chains import ValidRanges, is_still_valid
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 
 MAX_ROWS_PER_STEP = 256
 """Maximum number of messages and feeds that are processed in one step of discarding."""

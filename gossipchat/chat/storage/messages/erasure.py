@@ -36,30 +36,30 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
-from gossipchat.chat.core.deletions import (
+from gossipchat.chat.model.bodies import MessageKind, Redaction, Written
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core.deletions import (
     deletions_in,
     empty_body,
     erase_batch,
     lock_owner,
     placeholder_for,
 )
-from gossipchat.chat.core.events import StoredBatch
-from gossipchat.chat.model.bodies import MessageKind, Redaction, Written
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.clock import displayed_time
-from gossipchat.gossip.log.entry import Entry, lock_of
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import StoredBatch
+from gossipchat.chat.storage.engine.database import (
     pack_reference,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.rows import (
+from gossipchat.chat.storage.messages.rows import (
     body_from_columns,
     message_from_row,
     select_messages,
 )
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.clock import displayed_time
+from gossipchat.cluster.log.entry import Entry, lock_of
 
 ROW_BYTES = 150
 """The estimated size of a row's fixed-size columns and its index entries."""

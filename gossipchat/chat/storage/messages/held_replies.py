@@ -7,8 +7,8 @@ whenever a reply is about to get an arrival number. Every stream follows those n
 
 A held reply is a row of ``withheld`` with a ``parent``. No query
 reads that table, and retention, erasure and forks already take care of its rows. The
-parent's arrival makes the row due. ``gossipchat.chat.delivery.reply_wait`` decides when
-to stop waiting for a parent that does not arrive.
+parent's arrival makes the row due. ``gossipchat.chat.protocol.delivery.reply_wait``
+decides when to stop waiting for a parent that does not arrive.
 """
 
 import json
@@ -22,7 +22,7 @@ from msgspec import msgpack
 from gossipchat.base.containers import batched
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import fetch_value, to_signed
+from gossipchat.chat.storage.engine.database import fetch_value, to_signed
 
 MAX_PARENTS_PER_QUERY = 512
 

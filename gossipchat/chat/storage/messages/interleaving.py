@@ -9,10 +9,10 @@ from contextlib import closing
 from typing import Literal, NamedTuple
 
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import to_signed
-from gossipchat.storage.messages.pages import build_page, resolve_date
-from gossipchat.storage.messages.reader import MAX_INTEGER, OLDEST_FIRST, Reader
-from gossipchat.storage.messages.scopes import ConversationScope, scope_filter
+from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.messages.pages import build_page, resolve_date
+from gossipchat.chat.storage.messages.reader import MAX_INTEGER, OLDEST_FIRST, Reader
+from gossipchat.chat.storage.messages.scopes import ConversationScope, scope_filter
 
 _Key = tuple[int, bytes, int, int]
 """The values of the columns in ``OLDEST_FIRST``."""

@@ -15,24 +15,22 @@ import sqlite3
 from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.chat.core import events
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
-from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.actions import has_due_actions
-from gossipchat.storage.messages.broadcasts import (
+from gossipchat.chat.storage.messages.actions import has_due_actions
+from gossipchat.chat.storage.messages.broadcasts import (
     UNKNOWN_MS,
     BroadcastTable,
     is_fetching_history,
 )
-from gossipchat.storage.messages.news_queue import (
+from gossipchat.chat.storage.messages.news_queue import (
     Expiry,
     Item,
     NewsKind,
@@ -42,7 +40,12 @@ from gossipchat.storage.messages.news_queue import (
     items_in,
     lacks_history,
 )
-from gossipchat.storage.private_rooms.room_keys import NewBatch, may_become_readable
+from gossipchat.chat.storage.private_rooms.room_keys import (
+    NewBatch,
+    may_become_readable,
+)
+from gossipchat.cluster.effects import ExpiredEntries
+from gossipchat.cluster.replication.inventory import MAX_EMPTIED_FEEDS
 
 
 class NewsTables:

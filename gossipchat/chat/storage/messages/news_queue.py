@@ -5,7 +5,8 @@ Entries are stored, shown on screens and counted as unread in whatever order the
 arrive. A stream can only append, so it gets an entry once the entry is *released*:
 after the earlier entries of its feed, and after the message that it refers to. Most
 entries are released by the write that stores them, and the others wait in a table.
-``gossipchat.chat.delivery.news`` decides when to stop waiting for what is missing.
+``gossipchat.chat.protocol.delivery.news`` decides when to stop waiting for what is
+missing.
 
 A feed is identified by the ID that it was signed with, which a fork does not change.
 The queue reads no tables but its own, which lets the simulator run it too.
@@ -22,13 +23,13 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.chat.core.events import StoredBatch, WaitingFeed
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, ExpiredEntries, HistoryEnd
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.storage.engine.database import fetch_value, to_signed, to_unsigned
+from gossipchat.chat.protocol.core.events import StoredBatch, WaitingFeed
+from gossipchat.chat.storage.engine.database import fetch_value, to_signed, to_unsigned
+from gossipchat.cluster.effects import MAX_LEARNED_FLOORS, ExpiredEntries, HistoryEnd
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.ranges import Ranges, span
 
 MAX_RELEASED_PER_STEP = 1024
 """Approximate number of waiting entries that are released in one transaction."""

@@ -14,16 +14,19 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core.decoding import (
+from gossipchat.chat.model.bodies import Void
+from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core.decoding import (
     Senders,
     build_direct_message,
     build_message,
     decode_payload,
 )
-from gossipchat.chat.core.deletions import without_content
-from gossipchat.chat.core.encryption import (
+from gossipchat.chat.protocol.core.deletions import without_content
+from gossipchat.chat.protocol.core.encryption import (
     DIRECT_CONTEXT,
     Envelope,
     KeyId,
@@ -31,24 +34,24 @@ from gossipchat.chat.core.encryption import (
     key_id_in,
     open_with_key,
 )
-from gossipchat.chat.core.local_devices import LocalDevices
-from gossipchat.chat.core.shared_items import message_key_name
-from gossipchat.chat.model.bodies import Void
-from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.storage.engine.database import fetch_value, to_signed
-from gossipchat.storage.log.batch_rows import (
+from gossipchat.chat.protocol.core.local_devices import LocalDevices
+from gossipchat.chat.protocol.core.shared_items import message_key_name
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.storage.engine.database import fetch_value, to_signed
+from gossipchat.chat.storage.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,
     describe_corruption,
     parse_batch,
 )
-from gossipchat.storage.messages.rows import as_damaged
-from gossipchat.storage.private_rooms.room_keys import read_room_key, read_shared_key
+from gossipchat.chat.storage.messages.rows import as_damaged
+from gossipchat.chat.storage.private_rooms.room_keys import (
+    read_room_key,
+    read_shared_key,
+)
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.replication.events import CorruptionFound
 
 
 class Keys(NamedTuple):

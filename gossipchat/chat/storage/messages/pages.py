@@ -32,8 +32,7 @@ from gossipchat.chat.model.message import (
     ExpiryNotice,
     StreamPosition,
 )
-from gossipchat.gossip.effects import Gap
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     IS_PIN,
     IS_TOPIC,
     MAY_HAVE_ATTACHMENT,
@@ -43,26 +42,27 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.amendments import (
+from gossipchat.chat.storage.messages.amendments import (
     apply_amendments,
     read_target,
     without_content,
 )
-from gossipchat.storage.messages.reader import (
+from gossipchat.chat.storage.messages.reader import (
     MAX_INTEGER,
     NEWEST_FIRST,
     OLDEST_FIRST,
     Reader,
     in_display_order,
 )
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import (
     ConversationScope,
     Scope,
     Thread,
     scope_filter,
 )
-from gossipchat.storage.messages.shared_results import size_of_messages
+from gossipchat.chat.storage.messages.shared_results import size_of_messages
+from gossipchat.cluster.effects import Gap
 
 MAX_PAGE_BYTES = 4 * 1024 * 1024
 """Size of a page's content beyond which its remaining messages are elided."""

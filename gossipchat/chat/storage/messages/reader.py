@@ -16,43 +16,43 @@ from typing import Any, TypeVar
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.system.database_errors import corruption_error
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, Reference
-from gossipchat.chat.core.deletions import without_content
-from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.model.bodies import Edit, Written
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.deletions import without_content
+from gossipchat.chat.protocol.core.encryption import Envelope
+from gossipchat.chat.storage.engine.database import (
     FILE_SUFFIXES,
     pack_reference,
     stat_file,
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.log.batch_rows import (
+from gossipchat.chat.storage.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,
     describe_corruption,
     parse_batch,
 )
-from gossipchat.storage.messages.originals import Keys, Originals
-from gossipchat.storage.messages.rows import (
+from gossipchat.chat.storage.messages.originals import Keys, Originals
+from gossipchat.chat.storage.messages.rows import (
     as_damaged,
     message_from_row,
     row_checksum,
     select_messages,
 )
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.messages.scopes import (
     PartialRoom,
     Scope,
     conversations_in,
     without_early_messages,
 )
-from gossipchat.storage.messages.shared_results import SharedResults
-from gossipchat.storage.people import read_unloaded_people
-from gossipchat.team.identity.statements import PersonRecord
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.messages.shared_results import SharedResults
+from gossipchat.chat.storage.people import read_unloaded_people
+from gossipchat.chat.team.identity.statements import PersonRecord
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.replication.events import CorruptionFound
 
 T = TypeVar("T")
 

@@ -22,8 +22,6 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.decoding import formatting_of
-from gossipchat.chat.core.deletions import empty_body
 from gossipchat.chat.model.bodies import (
     Addition,
     Body,
@@ -44,8 +42,10 @@ from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
-from gossipchat.storage.engine.database import EVERYONE, to_signed, to_unsigned
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.decoding import formatting_of
+from gossipchat.chat.protocol.core.deletions import empty_body
+from gossipchat.chat.storage.engine.database import EVERYONE, to_signed, to_unsigned
+from gossipchat.chat.team.person import PersonId
 
 DAMAGED_TEXT = "[This text is damaged on disk]"
 """The text of a damaged message. Unlike a flag, it reaches every client and quote."""

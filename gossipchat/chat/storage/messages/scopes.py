@@ -10,8 +10,8 @@ from msgspec import Struct
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.conversation_info import ConversationKind
-from gossipchat.storage.engine.database import to_signed
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.team.person import PersonId
 
 
 class PartialRoom(Struct, frozen=True, kw_only=True):

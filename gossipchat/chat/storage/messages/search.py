@@ -32,24 +32,24 @@ from gossipchat.chat.model.bodies import Edit, MessageKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, Term, mark_matches, matches
 from gossipchat.chat.model.words import search_form
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     IS_SEARCHED,
     SEARCH_INDEX,
     SHARD_SIZE,
     fetch_value,
     to_signed,
 )
-from gossipchat.storage.messages.amendments import apply_amendments, read_target
-from gossipchat.storage.messages.pages import PageLimiter
-from gossipchat.storage.messages.reader import Reader, in_display_order
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.messages.amendments import apply_amendments, read_target
+from gossipchat.chat.storage.messages.pages import PageLimiter
+from gossipchat.chat.storage.messages.reader import Reader, in_display_order
+from gossipchat.chat.storage.messages.scopes import (
     ConversationScope,
     PartialRoom,
     Scope,
     conversations_in,
     scope_filter,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 INDEX_STEP = 1000
 """Maximum number of entries that are indexed in one transaction, which takes about 20

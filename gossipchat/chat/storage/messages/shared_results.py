@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from gossipchat.base.memory import LruCache
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 T = TypeVar("T")
 

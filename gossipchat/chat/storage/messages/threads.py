@@ -17,7 +17,7 @@ from gossipchat.base.types import MAX_SEQ, EntryId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,
     fetch_value,
@@ -25,16 +25,16 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.amendments import read_message, summarize_thread
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import conversation_from_id
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.messages.amendments import read_message, summarize_thread
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import conversation_from_id
+from gossipchat.chat.storage.messages.scopes import (
     ConversationScope,
     Readable,
     Thread,
     conversations_in,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 MAX_EXAMINED_THREADS = 1000
 """Number of the most recently active threads that are checked for a first message."""

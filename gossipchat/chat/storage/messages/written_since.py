@@ -7,10 +7,10 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import kind_in
-from gossipchat.storage.messages.amendments import apply_amendments
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.engine.database import kind_in
+from gossipchat.chat.storage.messages.amendments import apply_amendments
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.team.person import PersonId
 
 PAGE_ENTRIES = 200
 

@@ -19,9 +19,11 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
-from gossipchat.chat.core.decoding import key_id_of
-from gossipchat.chat.core.encryption import KeyId, MessageCipher, RoomKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.protocol.core.decoding import key_id_of
+from gossipchat.chat.protocol.core.encryption import KeyId, MessageCipher, RoomKey
+from gossipchat.chat.protocol.core.events import (
     NO_GRANT,
     ChangedRoom,
     CheckedRoom,
@@ -33,18 +35,12 @@ from gossipchat.chat.core.events import (
     RoomSender,
     StoredBatch,
 )
-from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.chains import (
-    Anchor,
-    ChainTrace,
-    anchors_by_feed,
-    trace_chains,
+from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.protocol.core.shared_items import (
+    MAX_ROOM_KEYS_PER_ENTRY,
+    SharedRoomKeys,
 )
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     IS_ROOM_KEY,
     fetch_value,
     get_mark,
@@ -54,13 +50,20 @@ from gossipchat.storage.engine.database import (
     to_unsigned,
     unpack_devices,
 )
-from gossipchat.storage.log.feeds import read_batch, read_branches, read_tip
-from gossipchat.storage.private_rooms.room_records import (
+from gossipchat.chat.storage.log.feeds import read_batch, read_branches, read_tip
+from gossipchat.chat.storage.private_rooms.room_records import (
     add_room,
     has_unchecked_rooms,
     is_addressed_to_us,
     number_change,
     read_rooms_checked,
+)
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.chains import (
+    Anchor,
+    ChainTrace,
+    anchors_by_feed,
+    trace_chains,
 )
 
 MAX_REREAD_MESSAGES = 256

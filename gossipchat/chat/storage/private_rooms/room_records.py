@@ -3,7 +3,7 @@ Store the records of private rooms, and look them up by the grant that authorize
 
 ``room_records`` has the statements, keys and snapshots of all rooms. ``private_rooms``
 has a row for each room for which this node has been sent a snapshot, with the room's
-summary and the number of its latest change. See ``chat.private_rooms.tracker``.
+summary and the number of its latest change. See ``protocol.private_rooms.tracker``.
 """
 
 import sqlite3
@@ -16,10 +16,12 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, StorageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.room_view import InvitedTopic, PrivateRoomSummary
+from gossipchat.chat.model.rules import Rule, RuleKey, RuleValue
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.core.events import (
     NO_GRANT,
     UNKNOWN_GRANT,
     ChangedRoom,
@@ -28,11 +30,9 @@ from gossipchat.chat.core.events import (
     RoomSource,
     StoredRecord,
 )
-from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.model.room_view import InvitedTopic, PrivateRoomSummary
-from gossipchat.chat.model.rules import Rule, RuleKey, RuleValue
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.engine.database import (
     AFFECTS_MEMBERS,
     IS_ROOM_KEY,
     fetch_value,
@@ -40,8 +40,11 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import UnreadableStatementError, statement_signer
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import (
+    UnreadableStatementError,
+    statement_signer,
+)
 
 PAGE_RECORDS = 32
 """Number of records that one query reads."""

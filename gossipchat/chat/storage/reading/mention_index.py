@@ -18,17 +18,17 @@ from gossipchat.base.types import AuthorKey, EntryId, Reference
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,
     kind_in,
     pack_reference,
     to_unsigned,
 )
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import reply_marker
-from gossipchat.storage.messages.scopes import scope_filter
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import reply_marker
+from gossipchat.chat.storage.messages.scopes import scope_filter
+from gossipchat.chat.team.person import PersonId
 
 MAX_CANDIDATES = 1000
 """Maximum number of results. All edits of a message count as one."""

@@ -16,18 +16,22 @@ from gossipchat.chat.model.bodies import Amendment, Topic, kinds_of
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import get_mark, kind_in, set_mark
-from gossipchat.storage.messages.pages import bound_condition, build_page
-from gossipchat.storage.messages.reader import OLDEST_FIRST, Reader
-from gossipchat.storage.messages.rows import conversation_from_id
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.engine.database import get_mark, kind_in, set_mark
+from gossipchat.chat.storage.messages.pages import bound_condition, build_page
+from gossipchat.chat.storage.messages.reader import OLDEST_FIRST, Reader
+from gossipchat.chat.storage.messages.rows import conversation_from_id
+from gossipchat.chat.storage.messages.scopes import (
     ConversationScope,
     Readable,
     ScopeFilter,
     scope_filter,
 )
-from gossipchat.storage.reading.unread import CAN_BE_UNREAD, UnreadQuery, unread_filter
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.reading.unread import (
+    CAN_BE_UNREAD,
+    UnreadQuery,
+    unread_filter,
+)
+from gossipchat.chat.team.person import PersonId
 
 END_OF_TIME = 2**62
 

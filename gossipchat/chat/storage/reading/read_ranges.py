@@ -17,21 +17,21 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
-from gossipchat.chat.core.shared_items import AUTHOR_PREFIX_BYTES, ReadRange
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.storage.engine.database import to_unsigned
-from gossipchat.storage.log.feeds import read_ranges
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import scope_filter
-from gossipchat.storage.reading.read_sets import THREAD_KEY, end_of_earlier_range
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.protocol.core.shared_items import AUTHOR_PREFIX_BYTES, ReadRange
+from gossipchat.chat.storage.engine.database import to_unsigned
+from gossipchat.chat.storage.log.feeds import read_ranges
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import scope_filter
+from gossipchat.chat.storage.reading.read_sets import THREAD_KEY, end_of_earlier_range
+from gossipchat.chat.storage.reading.unread import (
     CAN_BE_UNREAD,
     RANGE_BOUNDS,
     UnreadQuery,
     unread_filter,
 )
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 
 MAX_BRIDGED_ENTRIES = 1000
 """Number of a feed's earlier entries that are examined to join a new range to the one

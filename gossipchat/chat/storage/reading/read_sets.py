@@ -25,23 +25,23 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.chat.protocol.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     RECORDS_PER_PAGE,
     Following,
     ReadPage,
     ReadRange,
 )
-from gossipchat.chat.model.entries import try_decode
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     fetch_value,
     pack_devices,
     to_signed,
     to_unsigned,
     unpack_devices,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 
 THREAD_KEY = "coalesce((SELECT key FROM threads WHERE id = entries.thread), 0)"
 """An SQL expression on ``entries`` for ``ReadRange.thread``."""

@@ -35,51 +35,55 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom, is_dire
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     EVERYONE,
     fetch_value,
     kind_in,
     to_signed,
 )
-from gossipchat.storage.messages.amendments import (
+from gossipchat.chat.storage.messages.amendments import (
     apply_amendments,
     removed_among,
     with_changed_text,
 )
-from gossipchat.storage.messages.conversations import last_arrival
-from gossipchat.storage.messages.pages import PageLimiter
-from gossipchat.storage.messages.reader import MAX_INTEGER, Reader, in_display_order
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import (
+from gossipchat.chat.storage.messages.conversations import last_arrival
+from gossipchat.chat.storage.messages.pages import PageLimiter
+from gossipchat.chat.storage.messages.reader import (
+    MAX_INTEGER,
+    Reader,
+    in_display_order,
+)
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import (
     PartialRoom,
     Readable,
     ScopeFilter,
     Thread,
     scope_filter,
 )
-from gossipchat.storage.messages.threads import (
+from gossipchat.chat.storage.messages.threads import (
     HAS_CHOSEN,
     IS_FOLLOWED,
     select_threads,
     thread_of,
 )
-from gossipchat.storage.reading.mention_index import (
+from gossipchat.chat.storage.reading.mention_index import (
     Mentioning,
     load_mentioning,
     mention_words,
     select_mentioning,
     words_since,
 )
-from gossipchat.storage.reading.read_sets import (
+from gossipchat.chat.storage.reading.read_sets import (
     IS_READ,
     Bookmark,
     BookmarkKey,
     Skippable,
     read_bookmark,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.log.ranges import Ranges, span
 
 MAX_COUNT = 100
 """Number of unread messages or mentions in a conversation at which counting stops."""

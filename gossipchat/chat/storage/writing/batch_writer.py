@@ -17,30 +17,30 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.chat.core import events
-from gossipchat.chat.core.deletions import erased_arrivals
-from gossipchat.chat.core.events import Persist, StoredBatch
 from gossipchat.chat.model.authority import is_action, is_shown_on_arrival
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.feed import is_permanent
-from gossipchat.gossip.replication.allowance import batch_cost
-from gossipchat.storage.branches import has_other_entry, last_to_move, move_entries
-from gossipchat.storage.engine.database import get_mark, to_signed, to_unsigned
-from gossipchat.storage.files.file_records import file_record_rows
-from gossipchat.storage.log.local_feed import record_local_end
-from gossipchat.storage.messages.erasure import edit_rows
-from gossipchat.storage.private_rooms.room_keys import NewBatch
-from gossipchat.storage.revocations import write_revocations
-from gossipchat.storage.writing.bookkeeping import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.deletions import erased_arrivals
+from gossipchat.chat.protocol.core.events import Persist, StoredBatch
+from gossipchat.chat.storage.branches import has_other_entry, last_to_move, move_entries
+from gossipchat.chat.storage.engine.database import get_mark, to_signed, to_unsigned
+from gossipchat.chat.storage.files.file_records import file_record_rows
+from gossipchat.chat.storage.log.local_feed import record_local_end
+from gossipchat.chat.storage.messages.erasure import edit_rows
+from gossipchat.chat.storage.private_rooms.room_keys import NewBatch
+from gossipchat.chat.storage.revocations import write_revocations
+from gossipchat.chat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
     FeedRow,
     Row,
     insert_rows,
 )
-from gossipchat.storage.writing.facts import write_fact
-from gossipchat.storage.writing.message_writer import NewMessage
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.facts import write_fact
+from gossipchat.chat.storage.writing.message_writer import NewMessage
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.feed import is_permanent
+from gossipchat.cluster.replication.allowance import batch_cost
 
 _INSERT_BATCH = "INSERT INTO batches VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 

@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from gossipchat.base.types import FeedId
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.storage.engine.database import fetch_value, set_mark, to_signed
-from gossipchat.storage.messages.rows import conversation_columns
+from gossipchat.chat.storage.engine.database import fetch_value, set_mark, to_signed
+from gossipchat.chat.storage.messages.rows import conversation_columns
 
 WAL_BYTES_PER_ROW = 1_500
 """Estimated growth of the write-ahead log (WAL) for each entry that is written."""

@@ -9,20 +9,20 @@ from typing import TypeVar
 
 from msgspec import convert, to_builtins
 
-from gossipchat.chat.core.events import RememberRoom, RoomRecord
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.protocol.core.events import RememberRoom, RoomRecord
+from gossipchat.chat.storage.files.file_records import (
+    PersistReplicas,
+    write_file_fact,
+)
+from gossipchat.chat.storage.people import write_people
+from gossipchat.chat.storage.private_rooms.room_records import add_room, write_record
+from gossipchat.chat.team.identity.statements import PersistPeople
+from gossipchat.cluster.membership.events import (
     ForgetMember,
     PersistCounter,
     PersistMember,
 )
-from gossipchat.gossip.membership.remembered import worth_remembering
-from gossipchat.storage.files.file_records import (
-    PersistReplicas,
-    write_file_fact,
-)
-from gossipchat.storage.people import write_people
-from gossipchat.storage.private_rooms.room_records import add_room, write_record
-from gossipchat.team.identity.statements import PersistPeople
+from gossipchat.cluster.membership.remembered import worth_remembering
 
 MAX_MEMBER_BYTES = 8 << 20
 """Maximum total size of the persisted members."""

@@ -14,25 +14,25 @@ from typing import Any
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.database_errors import ERROR_MESSAGES, error_code
-from gossipchat.chat.core.events import NewsExpired
-from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.engine.database import set_mark
-from gossipchat.storage.messages import search
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.search import INDEX_STEP
-from gossipchat.storage.retention import Step
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
-from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.storage.writing.transactions import (
+from gossipchat.chat.protocol.core.events import NewsExpired
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.messages import search
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.search import INDEX_STEP
+from gossipchat.chat.storage.retention import Step
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
+from gossipchat.chat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.transactions import (
     Callback,
     StorageJob,
     Transactions,
     ignore_result,
 )
-from gossipchat.storage.writing.wal import WriteAheadLog, jittered
+from gossipchat.chat.storage.writing.wal import WriteAheadLog, jittered
+from gossipchat.cluster.replication.events import BatchesErased, FloorRaised
 
 ERASE_DELAY = 1.0
 """Seconds without a deletion after which deleted text is erased from the search index

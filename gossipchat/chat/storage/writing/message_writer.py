@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, Reference
-from gossipchat.chat.core.events import Persist
 from gossipchat.chat.model.bodies import WithText
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import searchable_text
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.protocol.core.events import Persist
+from gossipchat.chat.storage.engine.database import (
     INDEX_BYTES_PER_TEXT_BYTE,
     IS_DUE,
     fetch_value,
@@ -31,12 +31,12 @@ from gossipchat.storage.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.storage.messages.erasure import Eraser
-from gossipchat.storage.messages.held_replies import HeldReplies
-from gossipchat.storage.messages.lateness import Lateness
-from gossipchat.storage.messages.news import NewsTables
-from gossipchat.storage.messages.originals import Keys, Originals
-from gossipchat.storage.messages.rows import (
+from gossipchat.chat.storage.messages.erasure import Eraser
+from gossipchat.chat.storage.messages.held_replies import HeldReplies
+from gossipchat.chat.storage.messages.lateness import Lateness
+from gossipchat.chat.storage.messages.news import NewsTables
+from gossipchat.chat.storage.messages.originals import Keys, Originals
+from gossipchat.chat.storage.messages.rows import (
     as_damaged,
     checksum_of,
     content_columns,
@@ -44,8 +44,8 @@ from gossipchat.storage.messages.rows import (
     select_messages,
     try_decode_message,
 )
-from gossipchat.storage.messages.threads import register_thread
-from gossipchat.storage.writing.bookkeeping import (
+from gossipchat.chat.storage.messages.threads import register_thread
+from gossipchat.chat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
     Row,
     RowIds,

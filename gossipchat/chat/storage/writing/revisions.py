@@ -9,19 +9,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from gossipchat.chat.core import events
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Join, MessageKind, Void
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage import private_data
-from gossipchat.storage.engine.database import IS_DUE
-from gossipchat.storage.messages import discarding
-from gossipchat.storage.messages.actions import has_due_actions
-from gossipchat.storage.writing.bookkeeping import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.storage import private_data
+from gossipchat.chat.storage.engine.database import IS_DUE
+from gossipchat.chat.storage.messages import discarding
+from gossipchat.chat.storage.messages.actions import has_due_actions
+from gossipchat.chat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
 )
-from gossipchat.storage.writing.message_writer import has_due_withheld
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.message_writer import has_due_withheld
+from gossipchat.chat.storage.writing.tables import LogTables
 
 
 def execute(

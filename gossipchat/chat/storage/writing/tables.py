@@ -5,15 +5,15 @@ from __future__ import annotations
 import sqlite3
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.storage.handovers import SharedItemTables
-from gossipchat.storage.messages.actions import ActionTable
-from gossipchat.storage.messages.erasure import Eraser
-from gossipchat.storage.messages.held_replies import HeldReplies
-from gossipchat.storage.messages.news import NewsTables
-from gossipchat.storage.private_rooms.room_keys import RoomKeyTables
-from gossipchat.storage.retention import Retention
-from gossipchat.storage.writing.bookkeeping import RowIds, WriteCounters
-from gossipchat.storage.writing.message_writer import MessageWriter
+from gossipchat.chat.storage.handovers import SharedItemTables
+from gossipchat.chat.storage.messages.actions import ActionTable
+from gossipchat.chat.storage.messages.erasure import Eraser
+from gossipchat.chat.storage.messages.held_replies import HeldReplies
+from gossipchat.chat.storage.messages.news import NewsTables
+from gossipchat.chat.storage.private_rooms.room_keys import RoomKeyTables
+from gossipchat.chat.storage.retention import Retention
+from gossipchat.chat.storage.writing.bookkeeping import RowIds, WriteCounters
+from gossipchat.chat.storage.writing.message_writer import MessageWriter
 
 
 class LogTables:

@@ -21,11 +21,11 @@ from gossipchat.base.system.database_errors import (
     has_free_space,
     to_storage_error,
 )
-from gossipchat.gossip.effects import Rename
-from gossipchat.storage.engine.database import set_mark, stat_file
-from gossipchat.storage.writing.batch_writer import rename_feed
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.storage.writing.wal import WriteAheadLog
+from gossipchat.chat.storage.engine.database import set_mark, stat_file
+from gossipchat.chat.storage.writing.batch_writer import rename_feed
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.wal import WriteAheadLog
+from gossipchat.cluster.effects import Rename
 
 T = TypeVar("T")
 

@@ -10,8 +10,8 @@ import sqlite3
 from pathlib import Path
 from random import randint
 
-from gossipchat.storage.engine import database
-from gossipchat.storage.engine.database import fetch_value, stat_file
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.engine.database import fetch_value, stat_file
 
 MAX_WAL_BYTES = 64 << 20
 """Size of the WAL at which the writer waits for readers, and truncates it. It grows

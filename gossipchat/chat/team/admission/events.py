@@ -3,11 +3,11 @@
 from msgspec import Struct
 
 from gossipchat.base.types import Address
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.membership.events import JoinClusterRequest
-from gossipchat.gossip.replication import events as replication
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.sync.events import OfferStatementsRequest
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.sync.events import OfferStatementsRequest
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.membership.events import JoinClusterRequest
+from gossipchat.cluster.replication import events as replication
 
 # --- Events ---------------------------------------------------------------------------
 

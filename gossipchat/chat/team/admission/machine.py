@@ -25,10 +25,24 @@ seed, waits until the two share a key, and only then lets membership join throug
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import Count, Notify, StartTimer
-from gossipchat.gossip.membership.events import JoinClusterRequest, JoinFailed
-from gossipchat.gossip.replication.events import (
+from gossipchat.chat.team.admission import events
+from gossipchat.chat.team.admission.events import (
+    DialSeed,
+    Effect,
+    Event,
+    Release,
+    TrustLink,
+)
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import statement_signer
+from gossipchat.chat.team.sync.events import OfferStatementsRequest
+from gossipchat.chat.team.sync.keys import SETTLE_DELAY
+from gossipchat.chat.team.sync.machine import REMOVED_REASON, TeamMachine
+from gossipchat.chat.team.sync.snapshot import MAX_EVIDENCE_STATEMENTS
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import Count, Notify, StartTimer
+from gossipchat.cluster.membership.events import JoinClusterRequest, JoinFailed
+from gossipchat.cluster.replication.events import (
     DialFailed,
     EndLink,
     FrameReceived,
@@ -40,15 +54,7 @@ from gossipchat.gossip.replication.events import (
     SeedReached,
     SendFrames,
 )
-from gossipchat.gossip.wire.frames import Evidence, Verdict
-from gossipchat.team.admission import events
-from gossipchat.team.admission.events import DialSeed, Effect, Event, Release, TrustLink
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import statement_signer
-from gossipchat.team.sync.events import OfferStatementsRequest
-from gossipchat.team.sync.keys import SETTLE_DELAY
-from gossipchat.team.sync.machine import REMOVED_REASON, TeamMachine
-from gossipchat.team.sync.snapshot import MAX_EVIDENCE_STATEMENTS
+from gossipchat.cluster.wire.frames import Evidence, Verdict
 
 ADMISSION_TIMEOUT = 10.0
 """Seconds that the two ends of a new link have to confirm that each is on the team's

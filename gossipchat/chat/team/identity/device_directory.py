@@ -5,13 +5,19 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.identity.hosted import account_of
-from gossipchat.team.identity.person_records import PersonRecords
-from gossipchat.team.identity.roster_index import RosterIndex
-from gossipchat.team.identity.statements import DeviceVersion, PersonRecord
-from gossipchat.team.person import OWNER, AccountId, PersonId, PersonKind, person_id
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.identity.hosted import account_of
+from gossipchat.chat.team.identity.person_records import PersonRecords
+from gossipchat.chat.team.identity.roster_index import RosterIndex
+from gossipchat.chat.team.identity.statements import DeviceVersion, PersonRecord
+from gossipchat.chat.team.person import (
+    OWNER,
+    AccountId,
+    PersonId,
+    PersonKind,
+    person_id,
+)
+from gossipchat.chat.team.roster.evaluation import TeamRoster
 
 MAX_DEVICE_NAMES = 32
 """Number of a person's current and former devices whose names are remembered."""

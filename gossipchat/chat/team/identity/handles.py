@@ -155,7 +155,7 @@ def _to_prototypes(text: str) -> str:
 
 @cache
 def _prototypes() -> dict[int, str]:
-    from gossipchat.team.identity.confusables import LOOK_ALIKES
+    from gossipchat.chat.team.identity.confusables import LOOK_ALIKES
 
     return {
         ord(character): prototype

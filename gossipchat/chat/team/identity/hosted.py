@@ -14,15 +14,15 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.person import (
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.person import (
     OWNER,
     AccountId,
     CheckedPersonId,
     PersonId,
     person_id,
 )
-from gossipchat.team.roster.statements import Team, public_key_of, sign_consent
+from gossipchat.chat.team.roster.statements import Team, public_key_of, sign_consent
 
 _KEY_BYTES = 32
 _ACCOUNT_BYTES = 16

@@ -8,12 +8,15 @@ from msgspec.structs import replace
 from gossipchat.base.errors import ChangedKeyError, UnknownPersonError
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import NICK_DISPUTED, Problem
-from gossipchat.team.identity.device_directory import DeviceDirectory
-from gossipchat.team.identity.handles import skeletons
-from gossipchat.team.identity.nick_directory import NickDirectory, describe_changed_key
-from gossipchat.team.identity.person_records import PersonRecords
-from gossipchat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.team.person import Person, PersonId, PersonKind
+from gossipchat.chat.team.identity.device_directory import DeviceDirectory
+from gossipchat.chat.team.identity.handles import skeletons
+from gossipchat.chat.team.identity.nick_directory import (
+    NickDirectory,
+    describe_changed_key,
+)
+from gossipchat.chat.team.identity.person_records import PersonRecords
+from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
+from gossipchat.chat.team.person import Person, PersonId, PersonKind
 
 MAX_FORMER_HANDLES = 3
 """Number of a person's former handles that are still recognized as theirs."""

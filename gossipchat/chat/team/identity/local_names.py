@@ -5,24 +5,24 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec.structs import replace
 
 from gossipchat.base.errors import HandleTakenError, RefusedError, UnknownPersonError
-from gossipchat.team.identity.claims import Claim, ClaimRank
-from gossipchat.team.identity.device_directory import DeviceDirectory
-from gossipchat.team.identity.handles import (
+from gossipchat.chat.team.identity.claims import Claim, ClaimRank
+from gossipchat.chat.team.identity.device_directory import DeviceDirectory
+from gossipchat.chat.team.identity.handles import (
     casefold_handle,
     validate_display_name,
     validate_handle,
 )
-from gossipchat.team.identity.key_trust import KeyTrust
-from gossipchat.team.identity.nick_directory import NickDirectory
-from gossipchat.team.identity.person_records import PersonRecords
-from gossipchat.team.identity.statements import (
+from gossipchat.chat.team.identity.key_trust import KeyTrust
+from gossipchat.chat.team.identity.nick_directory import NickDirectory
+from gossipchat.chat.team.identity.person_records import PersonRecords
+from gossipchat.chat.team.identity.statements import (
     MAX_STATEMENT_NUMBER,
     AnnouncedWebhook,
     NameStatement,
     PersonRecord,
     ServerProfile,
 )
-from gossipchat.team.person import (
+from gossipchat.chat.team.person import (
     OWNER,
     AccountId,
     Person,

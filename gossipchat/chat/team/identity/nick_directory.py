@@ -3,21 +3,21 @@
 from collections.abc import Iterable
 
 from gossipchat.base.errors import AmbiguousHandleError, UnknownPersonError, short_repr
-from gossipchat.team.identity.claims import (
+from gossipchat.chat.team.identity.claims import (
     MIN_SUFFIX_DIGITS,
     Claim,
     ClaimIndex,
     ClaimRank,
 )
-from gossipchat.team.identity.device_directory import DeviceDirectory
-from gossipchat.team.identity.handles import (
+from gossipchat.chat.team.identity.device_directory import DeviceDirectory
+from gossipchat.chat.team.identity.handles import (
     ID_PATTERN,
     SUFFIX_SEPARATOR,
     casefold_handle,
 )
-from gossipchat.team.identity.person_records import PersonRecords
-from gossipchat.team.identity.statements import PersonRecord
-from gossipchat.team.person import Person, PersonId, PersonKind
+from gossipchat.chat.team.identity.person_records import PersonRecords
+from gossipchat.chat.team.identity.statements import PersonRecord
+from gossipchat.chat.team.person import Person, PersonId, PersonKind
 
 MAX_LISTED_CLAIMANTS = 8
 """Maximum number of nicks in the error for an ambiguous handle."""

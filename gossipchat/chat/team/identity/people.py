@@ -15,23 +15,30 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.identity.device_directory import DeviceDirectory
-from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
-from gossipchat.team.identity.key_trust import KeyTrust
-from gossipchat.team.identity.local_names import LocalNames
-from gossipchat.team.identity.nick_directory import UNKNOWN_HANDLE, NickDirectory
-from gossipchat.team.identity.person_records import PersonRecords
-from gossipchat.team.identity.roster_index import RosterIndex
-from gossipchat.team.identity.statements import (
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.identity.device_directory import DeviceDirectory
+from gossipchat.chat.team.identity.handles import SUFFIX_SEPARATOR
+from gossipchat.chat.team.identity.key_trust import KeyTrust
+from gossipchat.chat.team.identity.local_names import LocalNames
+from gossipchat.chat.team.identity.nick_directory import UNKNOWN_HANDLE, NickDirectory
+from gossipchat.chat.team.identity.person_records import PersonRecords
+from gossipchat.chat.team.identity.roster_index import RosterIndex
+from gossipchat.chat.team.identity.statements import (
     MAX_FORMER_DEVICE_NUMBER,
     NameStatement,
     PersistPeople,
     PersonRecord,
     ServerProfile,
 )
-from gossipchat.team.person import OWNER, Person, PersonId, PersonKind, Role, person_id
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.person import (
+    OWNER,
+    Person,
+    PersonId,
+    PersonKind,
+    Role,
+    person_id,
+)
+from gossipchat.chat.team.roster.evaluation import TeamRoster
 
 UNKNOWN_SUFFIX_DIGITS = 12
 """Number of ID digits in the nick shown for an unknown person. The length is fixed,

@@ -3,13 +3,13 @@
 from functools import cached_property
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.identity.handles import suggest_handle
-from gossipchat.team.identity.hosted import account_of
-from gossipchat.team.person import OWNER, AccountId, PersonId, Role, person_id
-from gossipchat.team.roster.endorsements import RemovedKeys
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import DeviceList, RosterGrant, TeamRank
+from gossipchat.chat.team.identity.handles import suggest_handle
+from gossipchat.chat.team.identity.hosted import account_of
+from gossipchat.chat.team.person import OWNER, AccountId, PersonId, Role, person_id
+from gossipchat.chat.team.roster.endorsements import RemovedKeys
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import DeviceList, RosterGrant, TeamRank
+from gossipchat.cluster.log.chains import CutoffTip
 
 _ROLES = {
     TeamRank.OWNER: Role.OWNER,

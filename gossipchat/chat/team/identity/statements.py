@@ -8,11 +8,11 @@ from typing import Annotated
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.room_names import MAX_ROOM_CHARACTERS
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.identity.handles import validate_display_name, validate_handle
-from gossipchat.team.person import (
+from gossipchat.chat.room_names import MAX_ROOM_CHARACTERS
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.identity.handles import validate_display_name, validate_handle
+from gossipchat.chat.team.person import (
     OWNER,
     CheckedAccountId,
     CheckedPersonId,

@@ -12,9 +12,8 @@ from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.batch import is_valid_signature
-from gossipchat.team.identity.handles import skeletons, validate_handle
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.identity.handles import skeletons, validate_handle
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     JoinApplication,
     JoinerMessage,
@@ -22,10 +21,10 @@ from gossipchat.team.joining.join_messages import (
     inquiry_claim,
     invite_id,
 )
-from gossipchat.team.person import OWNER, CheckedPersonId, PersonId, person_id
-from gossipchat.team.roster.changes import sign_device_list, sign_grant
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.chat.team.roster.changes import sign_device_list, sign_grant
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,
     MAX_ENDORSEMENTS,
     DeviceProof,
@@ -35,6 +34,7 @@ from gossipchat.team.roster.statements import (
     is_valid_proof,
     public_key_of,
 )
+from gossipchat.cluster.log.batch import is_valid_signature
 
 
 class IssuedInvite(Struct, frozen=True, kw_only=True):

@@ -12,8 +12,12 @@ from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.wire.frames import FINGERPRINT_BYTES
-from gossipchat.team.joining.typed_text import decode_typed, encode_typed, has_prefix
+from gossipchat.chat.team.joining.typed_text import (
+    decode_typed,
+    encode_typed,
+    has_prefix,
+)
+from gossipchat.cluster.wire.frames import FINGERPRINT_BYTES
 
 CODE_PREFIX = "gossipchat:"
 CODE_VERSION = 3

@@ -37,16 +37,20 @@ from msgspec import Meta, Struct, msgpack
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
-from gossipchat.gossip.wire.frames import Key
-from gossipchat.team.encryption_keys import SignedEncryptionKey, seal, unseal
-from gossipchat.team.joining.join_code import (
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey, seal, unseal
+from gossipchat.chat.team.joining.join_code import (
     MAX_CODE_ADDRESSES,
     JoinCode,
     fingerprint_of,
 )
-from gossipchat.team.person import CheckedPersonId
-from gossipchat.team.roster.statements import MAX_NAME_CHARACTERS, Team, public_key_of
+from gossipchat.chat.team.person import CheckedPersonId
+from gossipchat.chat.team.roster.statements import (
+    MAX_NAME_CHARACTERS,
+    Team,
+    public_key_of,
+)
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.cluster.wire.frames import Key
 
 RandomBytes = Callable[[int], bytes]
 

@@ -4,7 +4,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_messages import (
     JoinApplication,
     JoinApproval,
     JoinInquiry,
@@ -12,10 +12,10 @@ from gossipchat.team.joining.join_messages import (
     application_claim,
     inquiry_claim,
 )
-from gossipchat.team.person import OWNER, PersonId, person_id
-from gossipchat.team.roster.changes import sign_grant
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.roster.changes import sign_grant
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.statements import (
     RosterStatement,
     Team,
     TeamRank,
@@ -23,7 +23,7 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
-from gossipchat.team.stored import StoredTeam
+from gossipchat.chat.team.stored import StoredTeam
 
 
 def found_team(

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import RosterGrant, StatementId, TeamRank
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import RosterGrant, StatementId, TeamRank
+from gossipchat.cluster.log.chains import TipsByDevice
 
 _ORDINARY_ROLES = (TeamRank.MEMBER, None)
 

@@ -9,11 +9,14 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import CutoffTip, TipsByDevice, appointment_cutoffs
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.endorsements import keeping_endorsements
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate, select_within_limits
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.endorsements import keeping_endorsements
+from gossipchat.chat.team.roster.evaluation import (
+    TeamRoster,
+    evaluate,
+    select_within_limits,
+)
+from gossipchat.chat.team.roster.statements import (
     HEADER_BYTES,
     MAX_NUMBER,
     MAX_RATIFIED,
@@ -26,6 +29,7 @@ from gossipchat.team.roster.statements import (
     StatementId,
     TeamRank,
 )
+from gossipchat.cluster.log.chains import CutoffTip, TipsByDevice, appointment_cutoffs
 
 _Body = TypeVar("_Body", RosterGrant, DeviceList)
 

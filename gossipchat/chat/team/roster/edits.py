@@ -14,17 +14,16 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import TipsByDevice
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.changes import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.changes import (
     approved_roster,
     roster_without,
     sign_device_list,
     sign_grant,
     statements_to_review,
 )
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     DeviceProof,
     RosterGrant,
@@ -33,6 +32,7 @@ from gossipchat.team.roster.statements import (
     TeamRank,
     public_key_of,
 )
+from gossipchat.cluster.log.chains import TipsByDevice
 
 
 class RosterEdit(Struct, frozen=True, kw_only=True):

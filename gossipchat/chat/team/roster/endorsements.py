@@ -13,7 +13,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     DeviceProof,
     FormerDevice,

@@ -15,10 +15,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.device_limits import Cutoff, DeviceLimits
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.endorsements import RemovedKeys
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.endorsements import RemovedKeys
+from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,
     DeviceList,
     DeviceProof,
@@ -30,6 +29,7 @@ from gossipchat.team.roster.statements import (
     Team,
     TeamRank,
 )
+from gossipchat.cluster.log.device_limits import Cutoff, DeviceLimits
 
 MAX_SMALL_STATEMENTS = 6000
 """Maximum number of statements of up to ``SMALL_STATEMENT_BYTES`` that a person can

@@ -1,7 +1,7 @@
 """The event with which the team announces a new roster."""
 
-from gossipchat.gossip.effects import DevicesChanged
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import DevicesChanged
 
 
 class RosterChanged(DevicesChanged, frozen=True, kw_only=True):

@@ -15,10 +15,10 @@ from msgspec import Meta, Struct, msgpack
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.cluster.log.chains import CutoffTip
 
 MAX_STATEMENT_BYTES = 262144
 """Maximum size of an encoded statement. This is also the only limit on its former

@@ -15,13 +15,13 @@ from enum import Enum
 from typing import NamedTuple
 
 from gossipchat.base.memory import MIB
-from gossipchat.team.roster.evaluation import (
+from gossipchat.chat.team.roster.evaluation import (
     MAX_LARGE_STATEMENTS,
     SMALL_STATEMENT_BYTES,
     TeamRoster,
     evaluate,
 )
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     DeviceList,
     RosterGrant,

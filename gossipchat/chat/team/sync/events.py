@@ -5,12 +5,12 @@ from collections.abc import Hashable
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.wire.frames import TeamFrame
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import RosterStatement
-from gossipchat.team.stored import TeamRevision
-from gossipchat.team.sync.verification import VerificationResult, VerificationTask
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import RosterStatement
+from gossipchat.chat.team.stored import TeamRevision
+from gossipchat.chat.team.sync.verification import VerificationResult, VerificationTask
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.wire.frames import TeamFrame
 
 # --- Events ---------------------------------------------------------------------------
 

@@ -14,7 +14,9 @@ from bisect import bisect_right
 
 from msgspec import Struct
 
-from gossipchat.gossip.wire.frames import (
+from gossipchat.chat.team.sync.keys import ClusterKey
+from gossipchat.chat.team.sync.snapshot import RosterSnapshot, bucket_of
+from gossipchat.cluster.wire.frames import (
     MAX_QUERY_IDS,
     MAX_STATEMENT_FRAME_BYTES,
     MAX_STATEMENTS_PER_FRAME,
@@ -26,8 +28,6 @@ from gossipchat.gossip.wire.frames import (
     SignedKey,
     TeamFrame,
 )
-from gossipchat.team.sync.keys import ClusterKey
-from gossipchat.team.sync.snapshot import RosterSnapshot, bucket_of
 
 PAGE_BYTES = MAX_STATEMENT_FRAME_BYTES
 """Maximum size of the statements in a response. Pages are large, because a new device

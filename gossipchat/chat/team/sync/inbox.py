@@ -4,8 +4,8 @@ from collections import Counter
 
 from gossipchat.base.memory import KIB, MIB
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.person import PersonId
-from gossipchat.team.sync.verification import ReceivedStatements
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.sync.verification import ReceivedStatements
 
 SMALL_BYTES = 8 * KIB
 """Maximum size in bytes of new roster statements that are flooded to peers and verified

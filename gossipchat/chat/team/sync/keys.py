@@ -23,10 +23,10 @@ from msgspec import Struct
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.batch import is_valid_signature
-from gossipchat.gossip.wire.frames import SIGNED_KEY_BYTES
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import Team, public_key_of
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import Team, public_key_of
+from gossipchat.cluster.log.batch import is_valid_signature
+from gossipchat.cluster.wire.frames import SIGNED_KEY_BYTES
 
 SETTLE_DELAY = 0.3
 """Seconds between choosing a cluster key and encrypting with it, so that peers can

@@ -18,8 +18,25 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.memory import KIB, MemoryUsage
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip import effects as shared
-from gossipchat.gossip.effects import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import StatementId, Team, public_key_of
+from gossipchat.chat.team.stored import StoredTeam, TeamRevision
+from gossipchat.chat.team.sync import events
+from gossipchat.chat.team.sync.budgets import DEFAULT_LIMITS, StatementLimits, fits
+from gossipchat.chat.team.sync.events import AddStatementsRequest, Effect, Event
+from gossipchat.chat.team.sync.exchange import Exchange, respond_to
+from gossipchat.chat.team.sync.inbox import SMALL_BYTES, StatementInbox
+from gossipchat.chat.team.sync.keys import ClusterKey, TeamKeys, fingerprint_of
+from gossipchat.chat.team.sync.snapshot import RosterSnapshot
+from gossipchat.chat.team.sync.verification import (
+    ReceivedStatements,
+    VerificationResult,
+    VerificationTask,
+    load_snapshot,
+)
+from gossipchat.cluster import effects as shared
+from gossipchat.cluster.effects import (
     CloseLink,
     Count,
     PauseFetching,
@@ -28,24 +45,7 @@ from gossipchat.gossip.effects import (
     SendOverLinks,
     StartTimer,
 )
-from gossipchat.gossip.wire import frames
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import StatementId, Team, public_key_of
-from gossipchat.team.stored import StoredTeam, TeamRevision
-from gossipchat.team.sync import events
-from gossipchat.team.sync.budgets import DEFAULT_LIMITS, StatementLimits, fits
-from gossipchat.team.sync.events import AddStatementsRequest, Effect, Event
-from gossipchat.team.sync.exchange import Exchange, respond_to
-from gossipchat.team.sync.inbox import SMALL_BYTES, StatementInbox
-from gossipchat.team.sync.keys import ClusterKey, TeamKeys, fingerprint_of
-from gossipchat.team.sync.snapshot import RosterSnapshot
-from gossipchat.team.sync.verification import (
-    ReceivedStatements,
-    VerificationResult,
-    VerificationTask,
-    load_snapshot,
-)
+from gossipchat.cluster.wire import frames
 
 SEND_INTERVAL = 0.02
 """Minimum seconds between rounds of sending keys, digests and statements to peers.

@@ -6,14 +6,9 @@ from hashlib import sha256
 from itertools import chain
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.wire.frames import (
-    MAX_EVIDENCE_BYTES,
-    ROSTER_BUCKET_BYTES,
-    ROSTER_BUCKETS,
-)
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import TeamRoster, VoidReason
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster, VoidReason
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     DeviceProof,
     RosterGrant,
@@ -23,7 +18,12 @@ from gossipchat.team.roster.statements import (
     statement_id,
     statement_signer,
 )
-from gossipchat.team.sync.budgets import StatementLimits, is_nearly_full, size_of
+from gossipchat.chat.team.sync.budgets import StatementLimits, is_nearly_full, size_of
+from gossipchat.cluster.wire.frames import (
+    MAX_EVIDENCE_BYTES,
+    ROSTER_BUCKET_BYTES,
+    ROSTER_BUCKETS,
+)
 
 MAX_EVIDENCE_STATEMENTS = 64
 """Maximum number of roster statements sent as proof of a device's membership or

@@ -14,15 +14,15 @@ from msgspec import Struct
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.statements import (
     RosterStatement,
     Team,
     UnreadableStatementError,
     statement_signer,
 )
-from gossipchat.team.sync.budgets import StatementLimits, evaluate_within
-from gossipchat.team.sync.snapshot import RosterSnapshot
+from gossipchat.chat.team.sync.budgets import StatementLimits, evaluate_within
+from gossipchat.chat.team.sync.snapshot import RosterSnapshot
 
 MAX_ROUNDS = 8
 """Maximum number of times that one verification task recomputes the roster. Each round

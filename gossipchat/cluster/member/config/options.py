@@ -16,7 +16,7 @@ from pathlib import Path
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import split_host_port
-from gossipchat.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.config import ProxyConfig
 
 DEFAULT_RPC_PORT = 7373
 

@@ -22,10 +22,8 @@ from gossipchat.base.system.directories import API_FILE_NAME, command_for
 from gossipchat.base.system.files import path_exists
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import DEFAULT_PORT
-from gossipchat.gossip.membership.identity import MAX_NAME_BYTES, is_reserved_tag
-from gossipchat.gossip.routing.events import Reachable
-from gossipchat.member.config.checks import DEFAULT_TAG_VALUE, TagCheck
-from gossipchat.member.config.options import (
+from gossipchat.cluster.member.config.checks import DEFAULT_TAG_VALUE, TagCheck
+from gossipchat.cluster.member.config.options import (
     HostPort,
     NodeOption,
     OptionGroup,
@@ -42,7 +40,9 @@ from gossipchat.member.config.options import (
     parse_web_url,
     parse_yes_no,
 )
-from gossipchat.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.membership.identity import MAX_NAME_BYTES, is_reserved_tag
+from gossipchat.cluster.routing.events import Reachable
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
@@ -56,13 +56,13 @@ LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
 
 TABLES = {
-    "membership": "gossipchat.gossip.membership",
-    "replication": "gossipchat.gossip.replication",
-    "kv": "gossipchat.gossip.kv",
-    "chat": "gossipchat.chat",
-    "retention": "gossipchat.storage",
+    "membership": "gossipchat.cluster.membership",
+    "replication": "gossipchat.cluster.replication",
+    "kv": "gossipchat.cluster.kv",
+    "chat": "gossipchat.chat.protocol",
+    "retention": "gossipchat.chat.storage",
     "files": "gossipchat.chat.files",
-    "net": "gossipchat.member.net",
+    "net": "gossipchat.cluster.member.net",
 }
 """The configuration file's tables of tunable settings, and the package of each.
 Users can set the fields of that package's config class that declare a minimum value.
@@ -568,7 +568,7 @@ class NodeSettings:
     # The remaining fields are not options.
     auto_listen: bool = field(default=False, compare=False)
     """Whether ``listen`` is only the default, which the service may replace. See
-    ``gossipchat.node.datadir.auto_listen``."""
+    ``gossipchat.server.daemon.auto_listen``."""
     server_options: Mapping[str, Any] = field(default_factory=dict, compare=False)
     """The options that a server saves for its next start, as they were written."""
     command_line: tuple[str, ...] = field(default=(), compare=False, repr=False)
@@ -701,7 +701,7 @@ class NodeSettings:
     def is_keyless(self) -> bool:
         """Whether the node would run with neither a key nor ``--open``."""
         if self.was_protected:
-            return False  # It would not start. See ``gossipchat.member.protection``.
+            return False  # It would not start. See ``member.protection``.
         is_team = self.data_dir and is_in_team(self.data_dir)
         has_key = self.keyring_file or self.initial_key or is_team or self.server
         return not (self.open or has_key)

@@ -9,13 +9,13 @@ from msgspec import Struct, field
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.wording import format_duration, list_names
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     LinkLost,
     WarningCleared,
     WarningRaised,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.member.net.connections import ClockOffsetMeasured
+from gossipchat.cluster.member.net.connections import ClockOffsetMeasured
+from gossipchat.cluster.membership.member_list import MembersChanged
 
 MAX_CLOCK_ERROR = 10.0
 """Seconds by which two clocks may differ without a warning. Hosts that use NTP are

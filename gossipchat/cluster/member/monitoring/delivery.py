@@ -7,10 +7,10 @@ from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.log.clock import clamp_to_plausible
-from gossipchat.gossip.replication.events import LinkFault
-from gossipchat.gossip.replication.health import Blockage
-from gossipchat.member.monitoring.warning_list import MAX_WARNINGS
+from gossipchat.cluster.log.clock import clamp_to_plausible
+from gossipchat.cluster.member.monitoring.warning_list import MAX_WARNINGS
+from gossipchat.cluster.replication.events import LinkFault
+from gossipchat.cluster.replication.health import Blockage
 
 LIKELY_CAUSES = {
     LinkFault.REJECTED: (

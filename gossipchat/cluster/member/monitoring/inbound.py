@@ -9,19 +9,19 @@ from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     PacketReceived,
     PacketRejected,
     StreamReceived,
 )
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.replication.events import (
     FrameReceived,
     FramesReceived,
     LinkOpened,
 )
-from gossipchat.gossip.routing.paths import is_delivery_check
-from gossipchat.gossip.wire.frames import Routed
-from gossipchat.gossip.wire.memberlist import Ping
+from gossipchat.cluster.routing.paths import is_delivery_check
+from gossipchat.cluster.wire.frames import Routed
+from gossipchat.cluster.wire.memberlist import Ping
 
 MAX_UNDECODABLE_HOSTS = 100
 """Maximum number of hosts that are remembered for sending undecodable packets."""

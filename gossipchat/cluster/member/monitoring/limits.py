@@ -12,7 +12,7 @@ from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.usage import FileUsage
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
+from gossipchat.cluster.replication.allowance import RefusalReason, RefusedAuthor
 
 LASTING_TABLES = ("people", "private_rooms")
 """The tables whose refused data is not fetched again, so that a node is not healthy

@@ -36,9 +36,12 @@ from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import WarningSeverity
 from gossipchat.base.wording import format_duration, without_repeated_address
-from gossipchat.gossip.effects import ExpiryNoticed, LinkLost, LinkMade, Stalled
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import ExpiryNoticed, LinkLost, LinkMade, Stalled
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
+from gossipchat.cluster.member.monitoring.outages import MemberAbsence
+from gossipchat.cluster.member.monitoring.warning_list import WarningChange
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import (
     DeclaredDead,
     Joined,
     JoinFailed,
@@ -46,12 +49,9 @@ from gossipchat.gossip.membership.events import (
     MemberForgotten,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication.events import ForkSeen
-from gossipchat.gossip.routing.events import ReachabilityChanged
-from gossipchat.member.async_utils import Unsubscribe, Watchers
-from gossipchat.member.monitoring.outages import MemberAbsence
-from gossipchat.member.monitoring.warning_list import WarningChange
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication.events import ForkSeen
+from gossipchat.cluster.routing.events import ReachabilityChanged
 
 log = Logger("gossipchat")
 

@@ -17,13 +17,13 @@ from gossipchat.base.outages import Cause, NoticeKind, Outcome, WarningNotice
 from gossipchat.base.status import StatusWarning, WarningSeverity
 from gossipchat.base.types import NodeName
 from gossipchat.base.wording import list_names, say_that
-from gossipchat.member.monitoring.outages import (
+from gossipchat.cluster.member.monitoring.outages import (
     TOGETHER,
     ClusterOutage,
     MemberAbsence,
     OutageTracker,
 )
-from gossipchat.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
 
 PAUSE = 1.0
 """Seconds for which a line waits for further changes, because it cannot be extended."""

@@ -14,21 +14,21 @@ from twisted.internet.task import deferLater
 from gossipchat.base.outages import OutageInfo, Outcome
 from gossipchat.base.system.data_files import OUTAGES_FILE
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.async_utils import Watchers
+from gossipchat.cluster.member.monitoring.outages import (
+    Instant,
+    MemberAbsence,
+    OutageTracker,
+    PeerEvidence,
+)
+from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.cluster.membership.events import (
     ListChange,
     Member,
     MemberChanged,
     MemberForgotten,
     PersistMember,
 )
-from gossipchat.member.async_utils import Watchers
-from gossipchat.member.monitoring.outages import (
-    Instant,
-    MemberAbsence,
-    OutageTracker,
-    PeerEvidence,
-)
-from gossipchat.member.state_files import StateFiles
 
 SAVE_DELAY = 2.0
 """Seconds for which changes are collected, because half of the cluster may be going."""

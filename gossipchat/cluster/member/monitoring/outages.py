@@ -18,14 +18,14 @@ from msgspec import Struct, field
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.outages import AbsenceInfo, Cause, OutageInfo, Outcome
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.monitoring.flapping import STEADY_SECONDS, FlapDetector
+from gossipchat.cluster.membership.events import (
     Member,
     MemberChanged,
     MemberForgotten,
     Status,
 )
-from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.member.monitoring.flapping import STEADY_SECONDS, FlapDetector
+from gossipchat.cluster.membership.identity import RUN_TAG
 
 TOGETHER = 10.0
 """Seconds within which one loss or return must follow another to be part of the same

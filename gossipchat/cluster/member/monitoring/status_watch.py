@@ -8,7 +8,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.status import NodeStatus
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.cluster.member.async_utils import (
+    CoalescedCall,
+    Unsubscribe,
+    Watchers,
+    deferred,
+)
 
 STATUS_POLL_INTERVAL = 1.0
 """Seconds between status checks while the status is being watched."""

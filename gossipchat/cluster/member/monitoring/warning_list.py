@@ -14,18 +14,18 @@ from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.warnings import KINDS, Audience, Problem, WarningKind
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.effects import WarningCleared, WarningRaised
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import WarningCleared, WarningRaised
+from gossipchat.cluster.member.async_utils import CoalescedCall, Watchers
+from gossipchat.cluster.member.monitoring.flapping import FlapDetector
+from gossipchat.cluster.membership.events import (
     ListChange,
     MemberChanged,
     MemberForgotten,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication.events import ForkSeen
-from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
-from gossipchat.member.async_utils import CoalescedCall, Watchers
-from gossipchat.member.monitoring.flapping import FlapDetector
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication.events import ForkSeen
+from gossipchat.cluster.routing.events import ReachabilityChanged, UdpChanged
 
 CHECK_INTERVAL = 5.0
 """Seconds between checks of the sources. Each request for the status also checks."""

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 
 from gossipchat.base.errors import AddressUnavailableError, UsageError
 from gossipchat.base.types import Address
-from gossipchat.member.net.daemon_thread import call_in_daemon_thread
+from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 
 DOCUMENTATION_ADDRESSES = {4: "192.0.2.1", 6: "2001:db8::1"}
 """An address reserved for documentation in each IP version (RFC 5737, RFC 3849). No

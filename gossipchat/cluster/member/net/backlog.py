@@ -6,7 +6,7 @@ acks are therefore late, and each late ack draws many more pings. The backlog th
 outlasts its cause, unless the node discards it.
 """
 
-from gossipchat.gossip.membership.events import FellBehind
+from gossipchat.cluster.membership.events import FellBehind
 
 BACKLOG_SECONDS = 1.0
 """Seconds of reading without emptying the socket after which a node is behind."""

@@ -40,20 +40,24 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.log.entry import clamp_wall_ms
-from gossipchat.gossip.membership.events import PacketRejected
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.log.entry import clamp_wall_ms
+from gossipchat.cluster.member.net.addresses import (
     is_on_lan,
     share_interface,
     source_address_for,
 )
-from gossipchat.member.net.config import NetConfig
-from gossipchat.member.net.firewall import FIREWALL
-from gossipchat.member.net.proxy import ConnectionRace, Proxy, describe_connect_error
-from gossipchat.member.net.reactor import INodeReactor, connect_tcp
-from gossipchat.member.net.trust import PUBLIC_REASON, Trust, is_private
-from gossipchat.member.peer import Event
+from gossipchat.cluster.member.net.config import NetConfig
+from gossipchat.cluster.member.net.firewall import FIREWALL
+from gossipchat.cluster.member.net.proxy import (
+    ConnectionRace,
+    Proxy,
+    describe_connect_error,
+)
+from gossipchat.cluster.member.net.reactor import INodeReactor, connect_tcp
+from gossipchat.cluster.member.net.trust import PUBLIC_REASON, Trust, is_private
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.membership.events import PacketRejected
+from gossipchat.cluster.wire.keyring import KeyRing
 
 MAX_MEMBER_SITES = 10_000
 """Maximum number of sites (see ``site_of``) recorded as having a member. This matches

@@ -40,15 +40,15 @@ from twisted.logger import Logger
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.member.net.addresses import (
     ANY_ADDRESS,
     NetworkInterface,
     interfaces_for,
     udp_socket,
 )
-from gossipchat.member.net.connections import NetContext
-from gossipchat.member.net.transport import UdpPort
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.member.net.transport import UdpPort
+from gossipchat.cluster.wire.keyring import KeyRing
 
 log = Logger("gossipchat")
 

@@ -8,7 +8,7 @@ met its cluster.
 
 from collections.abc import Callable, Iterable
 
-from gossipchat.member.net.addresses import own_hosts, source_address_for
+from gossipchat.cluster.member.net.addresses import own_hosts, source_address_for
 
 MAX_FORMER_HOMES = 8
 """Number of homes that are kept while this host does not have their addresses. Each is

@@ -18,14 +18,14 @@ from gossipchat.base.errors import (
     UnreachableError,
 )
 from gossipchat.base.types import Address
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.member.net.connections import NetContext, TcpConnection
+from gossipchat.cluster.wire.frames import (
     MAX_FRAME_BYTES,
     InviteQuery,
     InviteReply,
     encode_frame,
     take_frame,
 )
-from gossipchat.member.net.connections import NetContext, TcpConnection
 
 JOIN_MARKER = b"J"
 """The first byte of a join connection. Neither TLS nor memberlist starts with it."""

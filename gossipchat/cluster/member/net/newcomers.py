@@ -9,9 +9,9 @@ for it, until there is room for its response.
 
 from collections.abc import Callable, Iterable
 
-from gossipchat.gossip.wire.memberlist import PushPull
-from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.member.net.connections import NetContext, TcpConnection
+from gossipchat.cluster.member.net.connections import NetContext, TcpConnection
+from gossipchat.cluster.wire.memberlist import PushPull
+from gossipchat.cluster.wire.streams import encode_stream
 
 MAX_WAIT = 5.0
 """Seconds after which a waiting request is refused. A Serf agent allows ten seconds for

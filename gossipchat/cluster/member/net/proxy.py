@@ -20,9 +20,9 @@ from twisted.python.win32 import formatError
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import UnreachableError
 from gossipchat.base.types import Address
-from gossipchat.member.net.addresses import resolve
-from gossipchat.member.net.config import ProxyConfig
-from gossipchat.member.net.reactor import INodeReactor, connect_tcp
+from gossipchat.cluster.member.net.addresses import resolve
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.reactor import INodeReactor, connect_tcp
 
 HEAD_START = 0.25
 """Seconds by which the direct attempt precedes the tunnel, unless the previous

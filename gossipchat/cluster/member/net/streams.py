@@ -17,8 +17,11 @@ from gossipchat.base.errors import (
     UnreachableError,
 )
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.member.net.connections import NetContext, TcpConnection
+from gossipchat.cluster.member.net.newcomers import MAX_WAIT, Newcomers
+from gossipchat.cluster.member.net.trust import EXPLANATIONS, TrustRefusal
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.wire.memberlist import (
     BUSY,
     LARGE_PUSH_PULL_MEMBERS,
     Err,
@@ -26,10 +29,7 @@ from gossipchat.gossip.wire.memberlist import (
     Ping,
     PushPull,
 )
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.member.net.connections import NetContext, TcpConnection
-from gossipchat.member.net.newcomers import MAX_WAIT, Newcomers
-from gossipchat.member.net.trust import EXPLANATIONS, TrustRefusal
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
 
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""

@@ -18,7 +18,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from gossipchat.member.net.daemon_thread import call_in_daemon_thread
+from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 
 T = TypeVar("T")
 

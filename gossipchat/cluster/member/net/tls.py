@@ -3,7 +3,7 @@
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.member.net.tls_screen import MAX_HANDSHAKE_BYTES, Screen
+from gossipchat.cluster.member.net.tls_screen import MAX_HANDSHAKE_BYTES, Screen
 
 
 class LimitedTLSProtocol(TLSMemoryBIOProtocol):

@@ -27,23 +27,27 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.events import OpenStream, PacketReceived
-from gossipchat.gossip.wire.frames import MAX_FIRST_FRAME_BYTES
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.member.net.addresses import (
     canonical_address,
     not_local_error,
     udp_socket,
 )
-from gossipchat.member.net.backlog import BacklogMonitor
-from gossipchat.member.net.connections import NODE_STOPPED, NetContext, TcpConnection
-from gossipchat.member.net.firewall import FIREWALL
-from gossipchat.member.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
-from gossipchat.member.net.links.manager import LinkManager
-from gossipchat.member.net.listening import ResetTolerantPort
-from gossipchat.member.net.newcomers import Newcomers
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.streams import MessageStream
+from gossipchat.cluster.member.net.backlog import BacklogMonitor
+from gossipchat.cluster.member.net.connections import (
+    NODE_STOPPED,
+    NetContext,
+    TcpConnection,
+)
+from gossipchat.cluster.member.net.firewall import FIREWALL
+from gossipchat.cluster.member.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
+from gossipchat.cluster.member.net.links.manager import LinkManager
+from gossipchat.cluster.member.net.listening import ResetTolerantPort
+from gossipchat.cluster.member.net.newcomers import Newcomers
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.streams import MessageStream
+from gossipchat.cluster.membership.events import OpenStream, PacketReceived
+from gossipchat.cluster.wire.frames import MAX_FIRST_FRAME_BYTES
+from gossipchat.cluster.wire.packets import PacketCodec
 
 TLS_HANDSHAKE = 0x16
 """The first byte of every TLS connection. No memberlist message type has this value."""

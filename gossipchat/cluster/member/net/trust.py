@@ -25,10 +25,14 @@ from gossipchat.base.memory import cache_per_member
 from gossipchat.base.types import Address, AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.wire.memberlist import NodeState
-from gossipchat.member.net.addresses import bridge_hosts, canonical_ip, own_hosts
-from gossipchat.member.net.homes import Homes
-from gossipchat.member.net.local_users import LocalUsers
+from gossipchat.cluster.member.net.addresses import (
+    bridge_hosts,
+    canonical_ip,
+    own_hosts,
+)
+from gossipchat.cluster.member.net.homes import Homes
+from gossipchat.cluster.member.net.local_users import LocalUsers
+from gossipchat.cluster.wire.memberlist import NodeState
 
 PRIVATE_NETWORKS = tuple(
     ipaddress.ip_network(network)

@@ -8,13 +8,13 @@ can be members, and a device can neither invent members nor take another's addre
 from typing import NamedTuple
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.reaping import remove_member
-from gossipchat.gossip.membership.core.state import MembershipState
-from gossipchat.gossip.membership.events import Effect, NameClaimed
-from gossipchat.gossip.membership.identity import verified_key
-from gossipchat.gossip.wire.memberlist import Alive
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.reaping import remove_member
+from gossipchat.cluster.membership.core.state import MembershipState
+from gossipchat.cluster.membership.events import Effect, NameClaimed
+from gossipchat.cluster.membership.identity import verified_key
+from gossipchat.cluster.wire.memberlist import Alive
 
 MAX_NAMES_PER_DEVICE = 4
 """Maximum number of members with the same key in a team. A device leaves a record

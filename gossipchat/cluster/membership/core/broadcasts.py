@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from gossipchat.base.memory import MIB, MemoryUsage
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import Members
-from gossipchat.gossip.membership.events import BroadcastQueued
-from gossipchat.gossip.wire.memberlist import Alive, Dead, Suspect, decode, encode
-from gossipchat.gossip.wire.packets import MAX_PARTS
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import Members
+from gossipchat.cluster.membership.events import BroadcastQueued
+from gossipchat.cluster.wire.memberlist import Alive, Dead, Suspect, decode, encode
+from gossipchat.cluster.wire.packets import MAX_PARTS
 
 COMPOUND_HEADER_BYTES = 2
 """Size of a compound message's header, which holds its type and its number of parts."""

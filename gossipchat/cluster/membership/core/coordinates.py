@@ -17,8 +17,8 @@ from random import Random
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.wire.serf import Coordinate, decode_as, encode_serf
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.wire.serf import Coordinate, decode_as, encode_serf
 
 ORIGIN = Coordinate()
 """The initial coordinate, which has the maximum error and the minimum height."""

@@ -21,10 +21,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.core import round_trips
-from gossipchat.gossip.membership.core.members import MemberFilter, MemberRecord
-from gossipchat.gossip.membership.core.packet_loss import REPEATS
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core import round_trips
+from gossipchat.cluster.membership.core.members import MemberFilter, MemberRecord
+from gossipchat.cluster.membership.core.packet_loss import REPEATS
+from gossipchat.cluster.membership.core.state import (
     AckWaiter,
     Check,
     HelperPing,
@@ -33,10 +33,10 @@ from gossipchat.gossip.membership.core.state import (
     after,
     on_ack,
 )
-from gossipchat.gossip.membership.core.workload import Limit
-from gossipchat.gossip.membership.events import Detour, Effect, Path, SendPacket
-from gossipchat.gossip.membership.member_list import MAX_PATH_CHECKS
-from gossipchat.gossip.wire.memberlist import NO_NAME, IndirectPing, Ping, State
+from gossipchat.cluster.membership.core.workload import Limit
+from gossipchat.cluster.membership.events import Detour, Effect, Path, SendPacket
+from gossipchat.cluster.membership.member_list import MAX_PATH_CHECKS
+from gossipchat.cluster.wire.memberlist import NO_NAME, IndirectPing, Ping, State
 
 MAX_SEARCHED_MEMBERS = 32
 """Largest cluster in which a node asks every member for help before a verdict or in a

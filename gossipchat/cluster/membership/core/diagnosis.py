@@ -12,11 +12,11 @@ three kinds:
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import KEY_UNKNOWN, NETWORK_SETUP, UDP_BLOCKED
-from gossipchat.gossip.effects import Notify, WarningCleared, WarningRaised
-from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
-from gossipchat.gossip.membership.core.state import MembershipState, ProbeRound
-from gossipchat.gossip.membership.events import DeclaredDead, Effect
-from gossipchat.gossip.wire.memberlist import Ack, Dead
+from gossipchat.cluster.effects import Notify, WarningCleared, WarningRaised
+from gossipchat.cluster.membership.core.members import MemberRecord, SerfStatus
+from gossipchat.cluster.membership.core.state import MembershipState, ProbeRound
+from gossipchat.cluster.membership.events import DeclaredDead, Effect
+from gossipchat.cluster.wire.memberlist import Ack, Dead
 
 PREDECESSOR_PERIOD = 10.0
 """Seconds after this node takes its name during which a member list that shows the name

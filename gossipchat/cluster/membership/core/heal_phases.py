@@ -17,7 +17,7 @@ with a comparison or a frame, because a cluster can split more than two ways.
 from enum import Enum, auto
 from typing import NamedTuple
 
-from gossipchat.gossip.membership.core.workload import NEVER, Pace
+from gossipchat.cluster.membership.core.workload import NEVER, Pace
 
 STEP_DURATION = 1.0
 """Seconds within which one step of a heal finishes. It takes only a few round trips."""

@@ -16,18 +16,18 @@ from msgspec import Struct, field
 
 from gossipchat.base.memory import MIB, MemoryCap, text_size
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.core.suspicion_timeout import Suspicion
-from gossipchat.gossip.membership.core.workload import NEVER
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.suspicion_timeout import Suspicion
+from gossipchat.cluster.membership.core.workload import NEVER
+from gossipchat.cluster.membership.events import (
     Member,
     MemberChanged,
     SendPacket,
     Status,
 )
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
-from gossipchat.gossip.membership.member_list import MemberList, preferred
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
+from gossipchat.cluster.membership.member_list import MemberList, preferred
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     OUR_VSN,
     Alive,
@@ -36,7 +36,7 @@ from gossipchat.gossip.wire.memberlist import (
     UserMessage,
     Vsn,
 )
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.wire.serf import (
     Coordinate,
     LeaveIntent,
     encode_serf,

@@ -1,8 +1,8 @@
 """Derive the length of a probe from the round-trip time to its target."""
 
-from gossipchat.gossip.membership.core import round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import MembershipState, ProbeRound
+from gossipchat.cluster.membership.core import round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import MembershipState, ProbeRound
 
 MIN_PROBE_DURATION = 0.5
 """Minimum seconds from an unanswered ping until a gossipchat node is suspected. A Serf

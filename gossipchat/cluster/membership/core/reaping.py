@@ -3,15 +3,15 @@
 from itertools import chain
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core import diagnosis
-from gossipchat.gossip.membership.core.members import DeadMember, MemberRecord
-from gossipchat.gossip.membership.core.splits import EPHEMERAL_TIMEOUT
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.core.workload import NEVER
-from gossipchat.gossip.membership.events import Effect, Status
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, ROUTE_TAG
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core import diagnosis
+from gossipchat.cluster.membership.core.members import DeadMember, MemberRecord
+from gossipchat.cluster.membership.core.splits import EPHEMERAL_TIMEOUT
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.core.workload import NEVER
+from gossipchat.cluster.membership.events import Effect, Status
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG, ROUTE_TAG
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED
 
 
 def reap(state: MembershipState, now: float) -> list[Effect]:

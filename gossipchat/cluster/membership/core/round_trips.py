@@ -22,17 +22,17 @@ few samples instead, and takes extra samples when they matter:
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import RoundTrip
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.effects import RoundTrip
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import (
     Measurement,
     MembershipState,
     after,
     on_ack,
 )
-from gossipchat.gossip.membership.core.workload import Limit
-from gossipchat.gossip.membership.events import Effect, MemberResponding
-from gossipchat.gossip.wire.memberlist import NO_NAME
+from gossipchat.cluster.membership.core.workload import Limit
+from gossipchat.cluster.membership.events import Effect, MemberResponding
+from gossipchat.cluster.wire.memberlist import NO_NAME
 
 MAX_FAST_RTT = 0.15
 """Longest round-trip time of a fast path, in seconds."""

@@ -10,13 +10,13 @@ from typing import Generic, TypeVar
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.workload import NEVER
-from gossipchat.gossip.membership.events import Effect, PersistCounter
-from gossipchat.gossip.wire.memberlist import Alive
-from gossipchat.gossip.wire.serf import EVENT_SLOTS, Intent, Query
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.core.workload import NEVER
+from gossipchat.cluster.membership.events import Effect, PersistCounter
+from gossipchat.cluster.wire.memberlist import Alive
+from gossipchat.cluster.wire.serf import EVENT_SLOTS, Intent, Query
 
 CLOCK_RESERVE = 64
 """Number of Lamport times that are reserved with each write to disk, so that most ticks

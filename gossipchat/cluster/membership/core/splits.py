@@ -19,19 +19,19 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.membership.core.members import (
+from gossipchat.cluster.membership.core.members import (
     DIGEST_BYTES,
     MemberRecord,
     Members,
 )
-from gossipchat.gossip.membership.core.workload import NEVER
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.workload import NEVER
+from gossipchat.cluster.membership.events import (
     ListChange,
     Member,
     MemberChanged,
     Status,
 )
-from gossipchat.gossip.wire.memberlist import State
+from gossipchat.cluster.wire.memberlist import State
 
 EPHEMERAL_TIMEOUT = 300.0
 """Seconds for which an ephemeral member stays in the member list after it dies or

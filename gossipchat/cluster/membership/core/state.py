@@ -21,25 +21,30 @@ from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.usage import DurationHistogram
 from gossipchat.base.warnings import MEMBER_IGNORED, WarningKind
-from gossipchat.gossip.effects import Notify, StartTimer, WarningRaised
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.broadcasts import Broadcasts
-from gossipchat.gossip.membership.core.coordinates import Coordinates
-from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION, HealProgress
-from gossipchat.gossip.membership.core.members import (
+from gossipchat.cluster.effects import Notify, StartTimer, WarningRaised
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.broadcasts import Broadcasts
+from gossipchat.cluster.membership.core.coordinates import Coordinates
+from gossipchat.cluster.membership.core.heal_phases import HEAL_DURATION, HealProgress
+from gossipchat.cluster.membership.core.members import (
     DeadMember,
     LocalNode,
     MemberRecord,
     Members,
 )
-from gossipchat.gossip.membership.core.packet_loss import PacketLoss
-from gossipchat.gossip.membership.core.serf_state import SerfLayer
-from gossipchat.gossip.membership.core.splits import Splits
-from gossipchat.gossip.membership.core.workload import NEVER, Cooldowns, Pace, WorkQueue
-from gossipchat.gossip.membership.events import Effect
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED
-from gossipchat.gossip.wire.frames import ShortClaim
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.core.packet_loss import PacketLoss
+from gossipchat.cluster.membership.core.serf_state import SerfLayer
+from gossipchat.cluster.membership.core.splits import Splits
+from gossipchat.cluster.membership.core.workload import (
+    NEVER,
+    Cooldowns,
+    Pace,
+    WorkQueue,
+)
+from gossipchat.cluster.membership.events import Effect
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED
+from gossipchat.cluster.wire.frames import ShortClaim
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     Alive,
     Dead,

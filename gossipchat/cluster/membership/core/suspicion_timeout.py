@@ -13,7 +13,7 @@ from math import floor, log, log10
 from msgspec import Struct
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.cluster.membership.config import MembershipConfig
 
 
 class Suspicion(Struct):

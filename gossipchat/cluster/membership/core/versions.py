@@ -3,7 +3,7 @@
 from functools import lru_cache
 from typing import NamedTuple
 
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Vsn
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Vsn
 
 PROTOCOL_LAYERS = {"protocol": 0, "delegate protocol": 3}
 """The two protocols that a ``Vsn`` describes, and the offset of each one's fields. The

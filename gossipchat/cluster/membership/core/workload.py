@@ -10,8 +10,8 @@ from msgspec import Struct, field
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.gossip.effects import StartTimer, guarded
-from gossipchat.gossip.membership.events import Effect
+from gossipchat.cluster.effects import StartTimer, guarded
+from gossipchat.cluster.membership.events import Effect
 
 NEVER = -inf
 """The timestamp of something that has not happened yet."""

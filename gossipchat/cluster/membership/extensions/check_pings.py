@@ -1,11 +1,11 @@
 """Send the pings of a ``Check``, which tests one member outside the probe cycle."""
 
-from gossipchat.gossip.membership.core import detours
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import Check, MembershipState
-from gossipchat.gossip.membership.events import Effect, OpenStream, SendPacket
-from gossipchat.gossip.membership.swim.probe import ping_suspect
-from gossipchat.gossip.wire.memberlist import encode
+from gossipchat.cluster.membership.core import detours
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import Check, MembershipState
+from gossipchat.cluster.membership.events import Effect, OpenStream, SendPacket
+from gossipchat.cluster.membership.swim.probe import ping_suspect
+from gossipchat.cluster.wire.memberlist import encode
 
 
 def check_on_suspect(

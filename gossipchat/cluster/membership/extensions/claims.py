@@ -14,30 +14,30 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import Count, SendOverLinks
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import FloodItem, MembershipState, after
-from gossipchat.gossip.membership.core.workload import NEVER, Limit
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Count, SendOverLinks
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import FloodItem, MembershipState, after
+from gossipchat.cluster.membership.core.workload import NEVER, Limit
+from gossipchat.cluster.membership.events import (
     ClaimsRead,
     Effect,
     MemberResponding,
     MemberReturned,
     Spread,
 )
-from gossipchat.gossip.membership.extensions import (
+from gossipchat.cluster.membership.extensions import (
     crash_check,
     death_check,
     flood,
     heal,
     pause,
 )
-from gossipchat.gossip.membership.extensions.resumption import receive_alive
-from gossipchat.gossip.membership.serf.intents import handle_intent
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.wire import memberlist, serf
-from gossipchat.gossip.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
-from gossipchat.gossip.wire.memberlist import Alive, Dead, State, Suspect, UserMessage
+from gossipchat.cluster.membership.extensions.resumption import receive_alive
+from gossipchat.cluster.membership.serf.intents import handle_intent
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.wire import memberlist, serf
+from gossipchat.cluster.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
+from gossipchat.cluster.wire.memberlist import Alive, Dead, State, Suspect, UserMessage
 
 HEALS = Limit(name="heals", per_second=1.0, burst=8)
 """The rate at which heals are forwarded. Any more spread like ordinary claims."""

@@ -16,21 +16,21 @@ confirmed crash if the host hung up on our link before it refused, as no firewal
 """
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import Count, LinkLost, SendOverLinks
-from gossipchat.gossip.membership.core import detours, round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import CrashCheck, MembershipState, after
-from gossipchat.gossip.membership.events import Effect, Status
-from gossipchat.gossip.membership.extensions.check_pings import (
+from gossipchat.cluster.effects import Count, LinkLost, SendOverLinks
+from gossipchat.cluster.membership.core import detours, round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import CrashCheck, MembershipState, after
+from gossipchat.cluster.membership.events import Effect, Status
+from gossipchat.cluster.membership.extensions.check_pings import (
     ping_directly,
     ping_indirectly,
     ping_over_tcp,
 )
-from gossipchat.gossip.membership.extensions.death_check import handle_dead
-from gossipchat.gossip.membership.swim import probe
-from gossipchat.gossip.membership.swim.updates import apply_dead
-from gossipchat.gossip.wire.frames import NONCE_BYTES, Verified, Verify
-from gossipchat.gossip.wire.memberlist import Dead
+from gossipchat.cluster.membership.extensions.death_check import handle_dead
+from gossipchat.cluster.membership.swim import probe
+from gossipchat.cluster.membership.swim.updates import apply_dead
+from gossipchat.cluster.wire.frames import NONCE_BYTES, Verified, Verify
+from gossipchat.cluster.wire.memberlist import Dead
 
 CRASH_PING_COUNT = 2
 """Number of UDP pings that a crash check sends."""

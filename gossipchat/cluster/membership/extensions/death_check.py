@@ -10,27 +10,27 @@ partition has just ended. The verdict is in ``_continue_death_check``.
 from itertools import pairwise
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import detours, round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import detours, round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import (
     DETECTION_PERIOD,
     DeathCheck,
     MembershipState,
     after,
 )
-from gossipchat.gossip.membership.core.workload import Limit
-from gossipchat.gossip.membership.events import Effect
-from gossipchat.gossip.membership.extensions.check_pings import (
+from gossipchat.cluster.membership.core.workload import Limit
+from gossipchat.cluster.membership.events import Effect
+from gossipchat.cluster.membership.extensions.check_pings import (
     check_on_suspect,
     current_suspect,
 )
-from gossipchat.gossip.membership.extensions.verification import verify
-from gossipchat.gossip.membership.swim import probe
-from gossipchat.gossip.membership.swim.dissemination import without_spreading
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.membership.swim.updates import apply_dead
-from gossipchat.gossip.wire.memberlist import Dead, State, Suspect
+from gossipchat.cluster.membership.extensions.verification import verify
+from gossipchat.cluster.membership.swim import probe
+from gossipchat.cluster.membership.swim.dissemination import without_spreading
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.membership.swim.updates import apply_dead
+from gossipchat.cluster.wire.memberlist import Dead, State, Suspect
 
 MIN_SUSPICION_AGE = 0.5
 """Seconds for which a member must have been suspect here for a flooded verdict to be

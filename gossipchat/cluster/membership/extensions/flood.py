@@ -18,13 +18,13 @@ from itertools import islice
 
 from gossipchat.base.containers import batched
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.effects import SendOverLinks
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import FloodItem, MembershipState, after
-from gossipchat.gossip.membership.core.workload import NEVER, Limit
-from gossipchat.gossip.membership.events import Effect, Spread
-from gossipchat.gossip.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.effects import SendOverLinks
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import FloodItem, MembershipState, after
+from gossipchat.cluster.membership.core.workload import NEVER, Limit
+from gossipchat.cluster.membership.events import Effect, Spread
+from gossipchat.cluster.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     Alive,
     Dead,

@@ -31,26 +31,26 @@ from itertools import islice
 from typing import TypeVar
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import Count, WantLink
-from gossipchat.gossip.membership.core.detours import MAX_SEARCHED_MEMBERS
-from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION
-from gossipchat.gossip.membership.core.members import DeadMember, MemberRecord
-from gossipchat.gossip.membership.core.splits import STRAGGLER_WINDOW
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.effects import Count, WantLink
+from gossipchat.cluster.membership.core.detours import MAX_SEARCHED_MEMBERS
+from gossipchat.cluster.membership.core.heal_phases import HEAL_DURATION
+from gossipchat.cluster.membership.core.members import DeadMember, MemberRecord
+from gossipchat.cluster.membership.core.splits import STRAGGLER_WINDOW
+from gossipchat.cluster.membership.core.state import (
     DETECTION_PERIOD,
     GROUP_SIZE,
     MembershipState,
     after,
     on_ack,
 )
-from gossipchat.gossip.membership.events import Effect, SendPacket, Status
-from gossipchat.gossip.membership.extensions import flood
-from gossipchat.gossip.membership.extensions.check_pings import check_on_suspect
-from gossipchat.gossip.membership.extensions.push_pull import Purpose, start_push_pull
-from gossipchat.gossip.membership.member_list import ListedMember
-from gossipchat.gossip.membership.swim.probe import interrupt_detection
-from gossipchat.gossip.membership.swim.refutation import raise_incarnation
-from gossipchat.gossip.wire.memberlist import State, encode
+from gossipchat.cluster.membership.events import Effect, SendPacket, Status
+from gossipchat.cluster.membership.extensions import flood
+from gossipchat.cluster.membership.extensions.check_pings import check_on_suspect
+from gossipchat.cluster.membership.extensions.push_pull import Purpose, start_push_pull
+from gossipchat.cluster.membership.member_list import ListedMember
+from gossipchat.cluster.membership.swim.probe import interrupt_detection
+from gossipchat.cluster.membership.swim.refutation import raise_incarnation
+from gossipchat.cluster.wire.memberlist import State, encode
 
 Item = TypeVar("Item")
 

@@ -19,49 +19,49 @@ sides of a partition, the other members vote (see ``serf.queries``).
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import NAME_CONFLICT
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     Count,
     Notify,
     WarningCleared,
     WarningRaised,
 )
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.round_trips import (
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.round_trips import (
     slow_path_timeout,
     verification_window,
 )
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.state import (
     MembershipState,
     NameCheck,
     NameCheckReason,
     after,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     CheckIdentity,
     Effect,
     IdentityChecked,
     MemberForgotten,
     NameChanged,
 )
-from gossipchat.gossip.membership.extensions.check_pings import (
+from gossipchat.cluster.membership.extensions.check_pings import (
     ping_directly,
     ping_indirectly,
     ping_over_tcp,
 )
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, verified_key
-from gossipchat.gossip.membership.serf import queries
-from gossipchat.gossip.membership.serf.intents import (
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, verified_key
+from gossipchat.cluster.membership.serf import queries
+from gossipchat.cluster.membership.serf.intents import (
     broadcast_join,
     broadcast_prune,
     repeat_intent_to_leave,
 )
-from gossipchat.gossip.membership.swim.refutation import (
+from gossipchat.cluster.membership.swim.refutation import (
     raise_incarnation,
     spread_own_claim,
 )
-from gossipchat.gossip.membership.swim.updates import apply_alive, run_under_other_name
-from gossipchat.gossip.wire.memberlist import Alive, State
-from gossipchat.gossip.wire.serf import encode_tags
+from gossipchat.cluster.membership.swim.updates import apply_alive, run_under_other_name
+from gossipchat.cluster.wire.memberlist import Alive, State
+from gossipchat.cluster.wire.serf import encode_tags
 
 MIN_PINGS = 3
 """Number of pings that must fail before a silent address frees a name. If the name

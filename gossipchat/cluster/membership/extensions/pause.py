@@ -21,16 +21,16 @@ Source: Leners et al., "Detecting failures in distributed systems with the Falco
 network" (SOSP 2011), which also asks the layer below the process.
 """
 
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.probe_timeouts import MIN_PROBE_DURATION
-from gossipchat.gossip.membership.core.state import Check, MembershipState, PauseCheck
-from gossipchat.gossip.membership.events import Effect, Spread, StreamFailed, Suspected
-from gossipchat.gossip.membership.extensions import check_pings
-from gossipchat.gossip.membership.swim import probe
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.wire.memberlist import Suspect
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.probe_timeouts import MIN_PROBE_DURATION
+from gossipchat.cluster.membership.core.state import Check, MembershipState, PauseCheck
+from gossipchat.cluster.membership.events import Effect, Spread, StreamFailed, Suspected
+from gossipchat.cluster.membership.extensions import check_pings
+from gossipchat.cluster.membership.swim import probe
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.wire.memberlist import Suspect
 
 
 def check_agent(

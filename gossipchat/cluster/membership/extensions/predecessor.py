@@ -6,11 +6,11 @@ expected probe from its predecessor probes the predecessor immediately. Each mem
 thus watched from both sides, at no extra cost while the cluster is healthy.
 """
 
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import round_trips
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.events import Effect
-from gossipchat.gossip.membership.swim.probe import TIMER_TOLERANCE, start_next_probe
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import round_trips
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.events import Effect
+from gossipchat.cluster.membership.swim.probe import TIMER_TOLERANCE, start_next_probe
 
 
 def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:

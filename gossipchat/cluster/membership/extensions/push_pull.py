@@ -16,30 +16,30 @@ from msgspec import Struct
 
 from gossipchat.base.memory import text_size
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count, Notify
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core import detours
-from gossipchat.gossip.membership.core.members import (
+from gossipchat.cluster.effects import Count, Notify
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core import detours
+from gossipchat.cluster.membership.core.members import (
     DIGEST_BYTES,
     MemberRecord,
     digest_term,
 )
-from gossipchat.gossip.membership.core.state import LONG_STALL, MembershipState, after
-from gossipchat.gossip.membership.core.versions import PROTOCOL_LAYERS, version_range
-from gossipchat.gossip.membership.core.workload import NEVER, Limit, Step
-from gossipchat.gossip.membership.events import Effect
-from gossipchat.gossip.membership.extensions.death_check import ping_accused
-from gossipchat.gossip.membership.extensions.names import handle_name_claimed
-from gossipchat.gossip.membership.extensions.resumption import receive_alive
-from gossipchat.gossip.membership.identity import verified_key
-from gossipchat.gossip.membership.serf.intents import broadcast_join
-from gossipchat.gossip.membership.serf.serf import local_state, merge_remote_state
-from gossipchat.gossip.membership.swim.dissemination import without_spreading
-from gossipchat.gossip.membership.swim.probe import is_left_to_accuser
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.membership.swim.updates import apply_dead
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.core.state import LONG_STALL, MembershipState, after
+from gossipchat.cluster.membership.core.versions import PROTOCOL_LAYERS, version_range
+from gossipchat.cluster.membership.core.workload import NEVER, Limit, Step
+from gossipchat.cluster.membership.events import Effect
+from gossipchat.cluster.membership.extensions.death_check import ping_accused
+from gossipchat.cluster.membership.extensions.names import handle_name_claimed
+from gossipchat.cluster.membership.extensions.resumption import receive_alive
+from gossipchat.cluster.membership.identity import verified_key
+from gossipchat.cluster.membership.serf.intents import broadcast_join
+from gossipchat.cluster.membership.serf.serf import local_state, merge_remote_state
+from gossipchat.cluster.membership.swim.dissemination import without_spreading
+from gossipchat.cluster.membership.swim.probe import is_left_to_accuser
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.membership.swim.updates import apply_dead
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.memberlist import (
     BUSY,
     LARGE_PUSH_PULL_MEMBERS,
     NO_NAME,
@@ -49,7 +49,7 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     State,
 )
-from gossipchat.gossip.wire.serf import EVENT_SLOTS
+from gossipchat.cluster.wire.serf import EVENT_SLOTS
 
 SCALE_THRESHOLD = 32
 """Cluster size above which the push/pull interval is scaled up, as in memberlist."""

@@ -10,28 +10,28 @@ the member has acked. That costs a running member one round trip. If the ack is 
 the node asks for a current member list, since the member may be reachable for others.
 """
 
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import (
     LONG_STALL,
     MembershipState,
     after,
     on_ack,
 )
-from gossipchat.gossip.membership.core.workload import NEVER
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.workload import NEVER
+from gossipchat.cluster.membership.events import (
     ClaimsUnconfirmed,
     Effect,
     SendPacket,
     Spread,
 )
-from gossipchat.gossip.membership.extensions import flood
-from gossipchat.gossip.membership.swim import probe
-from gossipchat.gossip.membership.swim.updates import (
+from gossipchat.cluster.membership.extensions import flood
+from gossipchat.cluster.membership.swim import probe
+from gossipchat.cluster.membership.swim.updates import (
     apply_alive,
     is_new_information,
     is_same_run,
 )
-from gossipchat.gossip.wire.memberlist import Alive, State, encode
+from gossipchat.cluster.wire.memberlist import Alive, State, encode
 
 MIN_LATENESS = 0.2
 """Seconds by which a protocol period must be overdue for a silence to be a pause."""

@@ -7,11 +7,11 @@ then on, ``admission`` rejects the device's alive messages. Suspect and dead mes
 about it have no effect, because it is unknown.
 """
 
-from gossipchat.gossip.effects import DevicesChanged
-from gossipchat.gossip.membership.core.reaping import remove_member
-from gossipchat.gossip.membership.core.state import MembershipState
-from gossipchat.gossip.membership.events import Effect
-from gossipchat.gossip.membership.swim.updates import DEFERRED_CLAIM_TTL, apply_alive
+from gossipchat.cluster.effects import DevicesChanged
+from gossipchat.cluster.membership.core.reaping import remove_member
+from gossipchat.cluster.membership.core.state import MembershipState
+from gossipchat.cluster.membership.events import Effect
+from gossipchat.cluster.membership.swim.updates import DEFERRED_CLAIM_TTL, apply_alive
 
 
 def handle_roster_changed(

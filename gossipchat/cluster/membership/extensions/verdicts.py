@@ -22,36 +22,36 @@ A check advances by one step per timer, however late the timer fires. A stall of
 node therefore neither counts against the suspect nor discards any evidence.
 """
 
-from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.members import MemberRecord, SerfStatus
+from gossipchat.cluster.membership.core.state import (
     Check,
     CrashCheck,
     MembershipState,
     PauseCheck,
     Verification,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Effect,
     Status,
     StreamFailed,
     SuspicionExpired,
 )
-from gossipchat.gossip.membership.extensions import pause
-from gossipchat.gossip.membership.extensions.check_pings import (
+from gossipchat.cluster.membership.extensions import pause
+from gossipchat.cluster.membership.extensions.check_pings import (
     current_suspect,
     ping_over_tcp,
 )
-from gossipchat.gossip.membership.extensions.crash_check import (
+from gossipchat.cluster.membership.extensions.crash_check import (
     abandon_crash_check,
     ask_witnesses,
 )
-from gossipchat.gossip.membership.extensions.death_check import check_death
-from gossipchat.gossip.membership.extensions.verification import (
+from gossipchat.cluster.membership.extensions.death_check import check_death
+from gossipchat.cluster.membership.extensions.verification import (
     may_have_missed_connection,
     verify,
 )
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.wire.memberlist import Dead, State, Suspect, UserMessage
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.wire.memberlist import Dead, State, Suspect, UserMessage
 
 VERDICT_GOSSIP_TIME = 3.0
 """Seconds after a verdict during which gossip can be expected to deliver it."""

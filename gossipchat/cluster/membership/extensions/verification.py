@@ -11,10 +11,10 @@ suspect is dead (see ``_verifies_death``), and then runs a ``death_check``.
 """
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, WantLink
-from gossipchat.gossip.membership.core import detours, round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord, ring_position
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.effects import Count, WantLink
+from gossipchat.cluster.membership.core import detours, round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord, ring_position
+from gossipchat.cluster.membership.core.state import (
     DETECTION_PERIOD,
     QUIET_PERIOD,
     MembershipState,
@@ -22,24 +22,24 @@ from gossipchat.gossip.membership.core.state import (
     after,
     on_ack,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Effect,
     Spread,
     StreamFailed,
     Suspected,
     SuspicionVerified,
 )
-from gossipchat.gossip.membership.extensions import pause
-from gossipchat.gossip.membership.extensions.check_pings import (
+from gossipchat.cluster.membership.extensions import pause
+from gossipchat.cluster.membership.extensions.check_pings import (
     check_on_suspect,
     current_suspect,
     ping_indirectly,
     ping_over_tcp,
 )
-from gossipchat.gossip.membership.swim.dissemination import without_spreading
-from gossipchat.gossip.membership.swim.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
-from gossipchat.gossip.wire.memberlist import Ping, State
+from gossipchat.cluster.membership.swim.dissemination import without_spreading
+from gossipchat.cluster.membership.swim.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect
+from gossipchat.cluster.wire.memberlist import Ping, State
 
 VERIFIER_COUNT = 4
 """Number of members that are chosen to verify each suspicion."""

@@ -15,16 +15,16 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, WantLink
-from gossipchat.gossip.membership.core.members import MAX_INCARNATION, MemberRecord
-from gossipchat.gossip.membership.core.state import GROUP_SIZE, MembershipState
-from gossipchat.gossip.membership.events import Effect, Status
-from gossipchat.gossip.membership.extensions import claims
-from gossipchat.gossip.membership.extensions.flood import short_alive
-from gossipchat.gossip.membership.extensions.heal import LARGE_HEAL_SIZE
-from gossipchat.gossip.wire import serf
-from gossipchat.gossip.wire.frames import ShortClaim
-from gossipchat.gossip.wire.memberlist import NodeState, PushPull, State
+from gossipchat.cluster.effects import Count, WantLink
+from gossipchat.cluster.membership.core.members import MAX_INCARNATION, MemberRecord
+from gossipchat.cluster.membership.core.state import GROUP_SIZE, MembershipState
+from gossipchat.cluster.membership.events import Effect, Status
+from gossipchat.cluster.membership.extensions import claims
+from gossipchat.cluster.membership.extensions.flood import short_alive
+from gossipchat.cluster.membership.extensions.heal import LARGE_HEAL_SIZE
+from gossipchat.cluster.wire import serf
+from gossipchat.cluster.wire.frames import ShortClaim
+from gossipchat.cluster.wire.memberlist import NodeState, PushPull, State
 
 MIN_SIDE_SIZE = 2
 """Number of members that each side must have for a heal to cover the whole cluster. A

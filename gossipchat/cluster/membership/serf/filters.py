@@ -6,9 +6,9 @@ denial of service, this module limits the time that is spent on filters per seco
 """
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.membership.core.state import MembershipState
-from gossipchat.gossip.membership.serf.patterns import search_regex
-from gossipchat.gossip.wire.serf import Filter, NodeFilter, TagFilter
+from gossipchat.cluster.membership.core.state import MembershipState
+from gossipchat.cluster.membership.serf.patterns import search_regex
+from gossipchat.cluster.wire.serf import Filter, NodeFilter, TagFilter
 
 BUDGET_PER_SECOND = 100_000
 """Microseconds per second that may be spent on tag filters. Once the budget is used up,

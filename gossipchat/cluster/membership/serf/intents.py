@@ -20,24 +20,24 @@ carry its leave intent, which takes no further packets, however long the drain l
 """
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, Notify
-from gossipchat.gossip.membership.core.members import (
+from gossipchat.cluster.effects import Count, Notify
+from gossipchat.cluster.membership.core.members import (
     MAX_INCARNATION,
     MemberRecord,
     SerfStatus,
 )
-from gossipchat.gossip.membership.core.reaping import (
+from gossipchat.cluster.membership.core.reaping import (
     persist_live_members,
     persist_member,
     remove_member,
 )
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.state import (
     LeavePhase,
     MembershipState,
     NameCheck,
     after,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Effect,
     ForgetMember,
     LeaveDone,
@@ -45,13 +45,13 @@ from gossipchat.gossip.membership.events import (
     Spread,
     Status,
 )
-from gossipchat.gossip.membership.swim.refutation import announce_leave
-from gossipchat.gossip.membership.swim.updates import (
+from gossipchat.cluster.membership.swim.refutation import announce_leave
+from gossipchat.cluster.membership.swim.updates import (
     check_leave,
     mark_left,
 )
-from gossipchat.gossip.wire.memberlist import State, UserMessage
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.wire.memberlist import State, UserMessage
+from gossipchat.cluster.wire.serf import (
     Intent,
     JoinIntent,
     LeaveIntent,

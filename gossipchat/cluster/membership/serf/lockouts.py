@@ -15,12 +15,12 @@ from itertools import chain
 
 from gossipchat.base.types import NodeName
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.serf_state import KeyTally
-from gossipchat.gossip.membership.core.state import MembershipState
-from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.gossip.wire.serf import KeyResponse
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.serf_state import KeyTally
+from gossipchat.cluster.membership.core.state import MembershipState
+from gossipchat.cluster.wire.keyring import format_key
+from gossipchat.cluster.wire.serf import KeyResponse
 
 MAX_NAMES = 20
 """Number of members that a refusal names. It gives the number of the others."""

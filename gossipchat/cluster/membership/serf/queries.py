@@ -28,26 +28,26 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MIB, text_size
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count, Notify, RequestCompleted
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core import detours
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.serf_state import (
+from gossipchat.cluster.effects import Count, Notify, RequestCompleted
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core import detours
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.serf_state import (
     KeyTally,
     NameVote,
     QueryId,
     RunningQuery,
 )
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.core.workload import Limit
-from gossipchat.gossip.membership.events import Effect, Path, QueryRequest, SendPacket
-from gossipchat.gossip.membership.identity import verified_key
-from gossipchat.gossip.membership.serf import filters, lockouts
-from gossipchat.gossip.membership.serf.patterns import search_regex
-from gossipchat.gossip.wire import serf as wire
-from gossipchat.gossip.wire.keyring import KEY_BYTES
-from gossipchat.gossip.wire.memberlist import Alive
-from gossipchat.gossip.wire.serf import Query, QueryResponse, encode_serf, user_message
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.core.workload import Limit
+from gossipchat.cluster.membership.events import Effect, Path, QueryRequest, SendPacket
+from gossipchat.cluster.membership.identity import verified_key
+from gossipchat.cluster.membership.serf import filters, lockouts
+from gossipchat.cluster.membership.serf.patterns import search_regex
+from gossipchat.cluster.wire import serf as wire
+from gossipchat.cluster.wire.keyring import KEY_BYTES
+from gossipchat.cluster.wire.memberlist import Alive
+from gossipchat.cluster.wire.serf import Query, QueryResponse, encode_serf, user_message
 
 INTERNAL_PREFIX = "_serf_"
 PING_QUERY = "_serf_ping"

@@ -28,22 +28,22 @@ from gossipchat.base.containers import batched
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.memory import KIB, text_size
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count, Notify, RequestCompleted, RequestRejected
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.coordinates import distance
-from gossipchat.gossip.membership.core.state import LeavePhase, MembershipState, after
-from gossipchat.gossip.membership.core.workload import Step
-from gossipchat.gossip.membership.events import Effect, Status
-from gossipchat.gossip.membership.serf import queries
-from gossipchat.gossip.membership.serf.intents import (
+from gossipchat.cluster.effects import Count, Notify, RequestCompleted, RequestRejected
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.coordinates import distance
+from gossipchat.cluster.membership.core.state import LeavePhase, MembershipState, after
+from gossipchat.cluster.membership.core.workload import Step
+from gossipchat.cluster.membership.events import Effect, Status
+from gossipchat.cluster.membership.serf import queries
+from gossipchat.cluster.membership.serf.intents import (
     handle_intent,
     merge_drain,
     merge_intent,
 )
-from gossipchat.gossip.membership.swim.refutation import change_tags
-from gossipchat.gossip.wire import serf as wire
-from gossipchat.gossip.wire.memberlist import MAX_NODES, NO_NAME
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.membership.swim.refutation import change_tags
+from gossipchat.cluster.wire import serf as wire
+from gossipchat.cluster.wire.memberlist import MAX_NODES, NO_NAME
+from gossipchat.cluster.wire.serf import (
     JoinIntent,
     LeaveIntent,
     UserEventMessage,

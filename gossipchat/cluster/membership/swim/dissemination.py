@@ -11,16 +11,16 @@ Between gossipchat nodes, most claims travel over the links instead.
 """
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.events import (
     Effect,
     GossipSent,
     Path,
     SendPacket,
     Spread,
 )
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire.memberlist import (
     Ack,
     IndirectPing,
     Nack,

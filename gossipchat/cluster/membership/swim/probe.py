@@ -11,16 +11,16 @@ Only one regular probe runs at a time, except on slow paths.
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import detours, diagnosis, round_trips
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.packet_loss import REPEATS
-from gossipchat.gossip.membership.core.probe_timeouts import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import detours, diagnosis, round_trips
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.packet_loss import REPEATS
+from gossipchat.cluster.membership.core.probe_timeouts import (
     can_nack_in_time,
     min_probe_duration,
     probe_duration,
 )
-from gossipchat.gossip.membership.core.state import (
+from gossipchat.cluster.membership.core.state import (
     DETECTION_PERIOD,
     Check,
     HelperPing,
@@ -29,7 +29,7 @@ from gossipchat.gossip.membership.core.state import (
     ProbeRound,
     after,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Effect,
     FellBehind,
     OpenStream,
@@ -37,12 +37,12 @@ from gossipchat.gossip.membership.events import (
     RelayCongested,
     SendPacket,
 )
-from gossipchat.gossip.membership.swim.dissemination import (
+from gossipchat.cluster.membership.swim.dissemination import (
     with_gossip,
     without_spreading,
 )
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect, discount_stall
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.swim.suspicion import apply_suspect, discount_stall
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     Ack,
     Message,

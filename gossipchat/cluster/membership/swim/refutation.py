@@ -11,19 +11,19 @@ from collections.abc import Collection, Mapping
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import diagnosis
-from gossipchat.gossip.membership.core.members import MAX_INCARNATION, SerfStatus
-from gossipchat.gossip.membership.core.state import MembershipState
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import diagnosis
+from gossipchat.cluster.membership.core.members import MAX_INCARNATION, SerfStatus
+from gossipchat.cluster.membership.core.state import MembershipState
+from gossipchat.cluster.membership.events import (
     Effect,
     NameClaimed,
     PersistCounter,
     Spread,
 )
-from gossipchat.gossip.membership.identity import with_route
-from gossipchat.gossip.wire.memberlist import Alive, Dead, State, Suspect
-from gossipchat.gossip.wire.serf import encode_tags
+from gossipchat.cluster.membership.identity import with_route
+from gossipchat.cluster.wire.memberlist import Alive, Dead, State, Suspect
+from gossipchat.cluster.wire.serf import encode_tags
 
 RESEND_INTERVAL = 0.5
 """Minimum seconds between direct refutations to an accuser that missed the first

@@ -1,12 +1,17 @@
 """Ack other members' pings, and act as the helper for their ping-reqs (SWIM, 3.1)."""
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.core import round_trips
-from gossipchat.gossip.membership.core.state import MembershipState, after, on_ack
-from gossipchat.gossip.membership.events import Effect, PacketReceived, Path, SendPacket
-from gossipchat.gossip.membership.swim.dissemination import with_gossip
-from gossipchat.gossip.wire.memberlist import Ack, IndirectPing, Nack, Ping
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.core import round_trips
+from gossipchat.cluster.membership.core.state import MembershipState, after, on_ack
+from gossipchat.cluster.membership.events import (
+    Effect,
+    PacketReceived,
+    Path,
+    SendPacket,
+)
+from gossipchat.cluster.membership.swim.dissemination import with_gossip
+from gossipchat.cluster.wire.memberlist import Ack, IndirectPing, Nack, Ping
 
 
 def ack_ping(

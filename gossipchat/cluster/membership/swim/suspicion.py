@@ -9,23 +9,23 @@ much sooner, and on better evidence (see ``extensions.verdicts``).
 """
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.core.suspicion_timeout import Suspicion
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.core.suspicion_timeout import Suspicion
+from gossipchat.cluster.membership.events import (
     Effect,
     Spread,
     Status,
     Suspected,
     SuspicionExpired,
 )
-from gossipchat.gossip.membership.swim.refutation import refute_suspicion
-from gossipchat.gossip.membership.swim.updates import (
+from gossipchat.cluster.membership.swim.refutation import refute_suspicion
+from gossipchat.cluster.membership.swim.updates import (
     apply_dead,
     retry_claim_for,
     supersedes,
 )
-from gossipchat.gossip.wire.memberlist import State, Suspect
+from gossipchat.cluster.wire.memberlist import State, Suspect
 
 
 def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Effect]:

@@ -11,29 +11,29 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core import admission
-from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
-from gossipchat.gossip.membership.core.reaping import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core import admission
+from gossipchat.cluster.membership.core.members import MemberRecord, SerfStatus
+from gossipchat.cluster.membership.core.reaping import (
     evict_member,
     persist_member,
     trim_saved_dead,
 )
-from gossipchat.gossip.membership.core.state import MembershipState, after
-from gossipchat.gossip.membership.core.versions import find_version_problem
-from gossipchat.gossip.membership.events import Effect, Spread, Status
-from gossipchat.gossip.membership.identity import (
+from gossipchat.cluster.membership.core.state import MembershipState, after
+from gossipchat.cluster.membership.core.versions import find_version_problem
+from gossipchat.cluster.membership.events import Effect, Spread, Status
+from gossipchat.cluster.membership.identity import (
     IDENTITY_TAG,
     ROUTE_TAG,
     RUN_TAG,
     read_tags,
     verified_key,
 )
-from gossipchat.gossip.membership.member_list import ListedMember
-from gossipchat.gossip.membership.swim.refutation import refute_alive, refute_suspicion
-from gossipchat.gossip.wire.memberlist import Alive, Dead, State
-from gossipchat.gossip.wire.serf import LeaveIntent
+from gossipchat.cluster.membership.member_list import ListedMember
+from gossipchat.cluster.membership.swim.refutation import refute_alive, refute_suspicion
+from gossipchat.cluster.wire.memberlist import Alive, Dead, State
+from gossipchat.cluster.wire.serf import LeaveIntent
 
 DEFERRED_CLAIM_TTL = 30.0
 """Seconds for which a claim that a member has moved can still be retried."""

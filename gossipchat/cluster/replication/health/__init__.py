@@ -14,7 +14,7 @@ docs/explanation/replication.md says when a node must warn and when it must not.
 between, either answer is right, so such cases need no code.
 """
 
-from gossipchat.gossip.replication.health.monitor import Blockage, DeliveryHealth
-from gossipchat.gossip.replication.health.timing import CHECK_INTERVAL, WARNING_DELAY
+from gossipchat.cluster.replication.health.monitor import Blockage, DeliveryHealth
+from gossipchat.cluster.replication.health.timing import CHECK_INTERVAL, WARNING_DELAY
 
 __all__ = ["CHECK_INTERVAL", "WARNING_DELAY", "Blockage", "DeliveryHealth"]

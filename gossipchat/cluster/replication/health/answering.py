@@ -11,14 +11,14 @@ from collections.abc import Container, Iterable
 from enum import Enum, auto
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.replication.health.timing import (
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.replication.health.timing import (
     CHECK_INTERVAL,
     MAX_SILENCE,
     WARNING_DELAY,
 )
-from gossipchat.gossip.replication.state import Neighbor, ReplicationState
-from gossipchat.gossip.wire.datagrams import DeliveryQuestion
+from gossipchat.cluster.replication.state import Neighbor, ReplicationState
+from gossipchat.cluster.wire.datagrams import DeliveryQuestion
 
 EXPIRY_DELAY = 15.0
 """Seconds without progress after which a node gives up on the entries that have

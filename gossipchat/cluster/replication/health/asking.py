@@ -17,17 +17,17 @@ from itertools import starmap
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.membership.member_list import ListedMember
-from gossipchat.gossip.replication.events import LinkFault
-from gossipchat.gossip.replication.health.timing import CHECK_INTERVAL, MAX_SILENCE
-from gossipchat.gossip.replication.inventory import Inventory
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.membership.member_list import ListedMember
+from gossipchat.cluster.replication.events import LinkFault
+from gossipchat.cluster.replication.health.timing import CHECK_INTERVAL, MAX_SILENCE
+from gossipchat.cluster.replication.inventory import Inventory
+from gossipchat.cluster.wire.datagrams import (
     MAX_OFFERED_RANGES,
     DeliveryAnswer,
     DeliveryQuestion,
 )
-from gossipchat.gossip.wire.frames import FeedRanges
+from gossipchat.cluster.wire.frames import FeedRanges
 
 MAX_RANGES_PER_OFFER = 4
 """Number of a feed's newest ranges that a question lists."""

@@ -9,26 +9,30 @@ from math import ceil
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.membership.events import MemberSilent
-from gossipchat.gossip.membership.member_list import ListedMember, NodeChange
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.membership.events import MemberSilent
+from gossipchat.cluster.membership.member_list import ListedMember, NodeChange
+from gossipchat.cluster.replication.events import (
     AlertHostsChanged,
     DialFailed,
     Effect,
     LinkFault,
     RelayingChanged,
 )
-from gossipchat.gossip.replication.health.answering import Answering, AnsweringSide
-from gossipchat.gossip.replication.health.asking import Asking, AskingSide, CheckHistory
-from gossipchat.gossip.replication.health.timing import (
+from gossipchat.cluster.replication.health.answering import Answering, AnsweringSide
+from gossipchat.cluster.replication.health.asking import (
+    Asking,
+    AskingSide,
+    CheckHistory,
+)
+from gossipchat.cluster.replication.health.timing import (
     REPAIR_DELAY,
     WARNING_DELAY,
 )
-from gossipchat.gossip.replication.overlay import Overlay
-from gossipchat.gossip.replication.pull import ask_for_floor
-from gossipchat.gossip.replication.state import ReplicationState
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.replication.overlay import Overlay
+from gossipchat.cluster.replication.pull import ask_for_floor
+from gossipchat.cluster.replication.state import ReplicationState
+from gossipchat.cluster.wire.datagrams import (
     DeliveryAnswer,
     DeliveryQuestion,
     SendDatagram,

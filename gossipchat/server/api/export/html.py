@@ -7,7 +7,11 @@ from base64 import b64encode
 from collections.abc import AsyncIterator, Iterable
 from importlib.resources import files
 
-from gossipchat.api.export.timeline import (
+from gossipchat.base.invisible import escape_invisible
+from gossipchat.chat.model import spans
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.node.services.messaging.outage_history import ContactChange
+from gossipchat.server.api.export.timeline import (
     METHOD,
     ExportedTimeline,
     NewDay,
@@ -16,10 +20,6 @@ from gossipchat.api.export.timeline import (
     TimelineMessage,
     without_controls,
 )
-from gossipchat.base.invisible import escape_invisible
-from gossipchat.chat.model import spans
-from gossipchat.chat.model.bodies import MessageKind
-from gossipchat.node.services.messaging.outage_history import ContactChange
 
 _ELEMENTS: dict[type, str] = {
     spans.Bold: "strong",

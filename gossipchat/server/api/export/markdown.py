@@ -12,15 +12,15 @@ from collections.abc import AsyncIterator, Iterable
 from itertools import groupby
 from urllib.parse import quote
 
-from gossipchat.api.export.timeline import (
+from gossipchat.chat.model import spans
+from gossipchat.chat.node.services.messaging.outage_history import ContactChange
+from gossipchat.server.api.export.timeline import (
     METHOD,
     ExportedTimeline,
     NewDay,
     TimelineMessage,
     without_controls,
 )
-from gossipchat.chat.model import spans
-from gossipchat.node.services.messaging.outage_history import ContactChange
 
 _MARKERS: dict[type, str] = {
     spans.Bold: "**",

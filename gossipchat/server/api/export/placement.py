@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from msgspec import Struct
 
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.chat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.cluster.log.clock import COUNTER_BITS
 
 LOOKAHEAD = 200
 """Number of following entries whose arrival can limit an entry's time."""

@@ -13,11 +13,9 @@ from msgspec import Struct
 from twisted.internet import defer
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.export.placement import PlacedEntry, place_entries
-from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.base.system.iso_times import parse_iso_time
 from gossipchat.base.system.local_time import find_zone, local_time
 from gossipchat.base.types import NOTICEABLE_DELAY_MS, EntryId
 from gossipchat.base.wording import format_duration, format_size, join_with_and
@@ -28,17 +26,19 @@ from gossipchat.chat.model.message import (
     ChatMessage,
     MessageChange,
 )
-from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS, clamp_to_plausible
-from gossipchat.node.services.messaging.outage_history import (
+from gossipchat.chat.node.services.messaging.outage_history import (
     THIS_DEVICE,
     ContactChange,
     contact_changes,
     name_absent,
 )
-from gossipchat.node.services.messaging.outages import TRANSIT_MS
-from gossipchat.node.services.messaging.person_files import MAX_READ_BYTES
-from gossipchat.node.times import parse_iso_time
-from gossipchat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.chat.node.services.messaging.outages import TRANSIT_MS
+from gossipchat.chat.node.services.messaging.person_files import MAX_READ_BYTES
+from gossipchat.chat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS, clamp_to_plausible
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.export.placement import PlacedEntry, place_entries
+from gossipchat.server.api.rendering import MessageRenderer
 
 PAGE_LENGTH = 200
 """Maximum number of messages that are read at a time."""

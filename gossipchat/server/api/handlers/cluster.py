@@ -7,25 +7,25 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.dispatch import Handlers
 from gossipchat.api.protocol import API_VERSION
 from gossipchat.api.requests import cluster as schema
 from gossipchat.api.requests.base import Done
-from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.log_levels import log_level
 from gossipchat.base.outages import WarningNotice
 from gossipchat.base.status import NodeStatus
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import Member, QueryReply, Status
-from gossipchat.gossip.wire.keyring import parse_key
-from gossipchat.member.changes import UserEvent
-from gossipchat.member.monitoring.log_events import LogLine
-from gossipchat.member.monitoring.outages import ClusterOutage
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import find_team, is_server
-from gossipchat.node.times import iso_time
+from gossipchat.chat.node.machines import find_team, is_server
+from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.monitoring.log_events import LogLine
+from gossipchat.cluster.member.monitoring.outages import ClusterOutage
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, QueryReply, Status
+from gossipchat.cluster.wire.keyring import parse_key
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.streams import ItemStream, Listing, no_items
 
 HANDLERS = Handlers()
 

@@ -7,13 +7,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers.webhooks import archive_warning
-from gossipchat.api.rendering import parse_topic, sent
-from gossipchat.api.streams import ItemStream, Listing, call_all
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import new_private_room_name
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.chat.model.bodies import (
     Action,
     Addition,
@@ -34,10 +29,15 @@ from gossipchat.chat.model.conversation import (
     parse_room,
 )
 from gossipchat.chat.model.room_view import RoomMember, RoomState
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.services.people.preferences import MuteTarget
-from gossipchat.node.times import iso_time
-from gossipchat.team.person import PersonChanged, PersonId
+from gossipchat.chat.node.services.people.preferences import MuteTarget
+from gossipchat.chat.room_names import new_private_room_name
+from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers.webhooks import archive_warning
+from gossipchat.server.api.rendering import parse_topic, sent
+from gossipchat.server.api.streams import ItemStream, Listing, call_all
 
 HANDLERS = Handlers()
 

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.export.html import as_html
-from gossipchat.api.export.markdown import as_markdown
-from gossipchat.api.export.timeline import ExportedTimeline
-from gossipchat.api.streams import GeneratedStream, ItemStream
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.export.html import as_html
+from gossipchat.server.api.export.markdown import as_markdown
+from gossipchat.server.api.export.timeline import ExportedTimeline
+from gossipchat.server.api.streams import GeneratedStream, ItemStream
 
 HANDLERS = Handlers()
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.message_streams import MessagePage
-from gossipchat.api.rendering import renderer_for
-from gossipchat.api.streams import GeneratedStream, ItemStream, Listing, no_items
-from gossipchat.api.uploads import IncomingFile
 from gossipchat.base.errors import ConfirmationNeededError, RefusedError
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.attachments import clean_file_name
 from gossipchat.chat.model.media_formats import require_removable_metadata
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.message_streams import MessagePage
+from gossipchat.server.api.rendering import renderer_for
+from gossipchat.server.api.streams import GeneratedStream, ItemStream, Listing, no_items
+from gossipchat.server.api.uploads import IncomingFile
 
 HANDLERS = Handlers()
 

@@ -6,19 +6,19 @@ from functools import partial
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.qr import qr_rows
 from gossipchat.api.requests import invites as schema
 from gossipchat.api.requests.base import Done, Result
-from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.base.errors import RefusedError
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.node.datadir.recovery_key import recovery_key_path
-from gossipchat.node.services.team.enrollment import Enrollment, InviteEffect
-from gossipchat.node.times import iso_time
-from gossipchat.team.joining.inviter import IssuedInvite
-from gossipchat.team.joining.join_code import JoinCode
+from gossipchat.base.system.iso_times import iso_time
+from gossipchat.chat.node.datadir.recovery_key import recovery_key_path
+from gossipchat.chat.node.services.team.enrollment import Enrollment, InviteEffect
+from gossipchat.chat.team.joining.inviter import IssuedInvite
+from gossipchat.chat.team.joining.join_code import JoinCode
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.qr import qr_rows
+from gossipchat.server.api.streams import ItemStream, Listing
 
 HANDLERS = Handlers()
 

@@ -3,16 +3,16 @@
 from collections import deque
 from collections.abc import Iterator
 
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.dispatch import Handlers
 from gossipchat.api.requests import key_value as schema
 from gossipchat.api.requests.base import Done
-from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.base.errors import WaitTimeoutError
-from gossipchat.gossip.kv.rows import check_key, check_write
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.key_value import KeyValueService
-from gossipchat.member.kv_watch import KeyChange
+from gossipchat.cluster.kv.rows import check_key, check_write
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.key_value import KeyValueService
+from gossipchat.cluster.member.kv_watch import KeyChange
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.streams import ItemStream, Listing
 
 HANDLERS = Handlers()
 

@@ -10,19 +10,13 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers.reading import page_with_unread, parse_position
-from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
-from gossipchat.api.rendering import render_expiry_notice, renderer_for, sent, sent_text
 from gossipchat.api.schema import DeliveryState
-from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import UsageError
+from gossipchat.base.system.iso_times import parse_iso_time
 from gossipchat.base.system.local_time import parse_day
 from gossipchat.base.types import AuthorKey, EntryId, PageBound, SortPosition
 from gossipchat.base.wording import pluralize
-from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Archive,
@@ -42,11 +36,22 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
-from gossipchat.member.async_utils import Unsubscribe, deferred
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.times import parse_iso_time
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import Thread
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.protocol.core.events import Receipt, ReceiptChanged
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import Thread
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers.reading import page_with_unread, parse_position
+from gossipchat.server.api.message_streams import ArrivalTail, MessagePage, Tail
+from gossipchat.server.api.rendering import (
+    render_expiry_notice,
+    renderer_for,
+    sent,
+    sent_text,
+)
+from gossipchat.server.api.streams import ItemStream, Listing, call_all, no_items
 
 HANDLERS = Handlers()
 

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.base.errors import RefusedError
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.services.alerts.push import PushSubscription
+from gossipchat.chat.node.services.alerts.push import PushSubscription
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.streams import ItemStream, Listing, no_items
 
 HANDLERS = Handlers()
 

@@ -5,13 +5,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers.invites import describe_code
-from gossipchat.api.irc_settings import describe_irc_settings
-from gossipchat.api.qr import qr_rows
-from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.conversation import (
     ConversationId,
@@ -19,14 +14,19 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
 from gossipchat.chat.model.presence_types import Presence
-from gossipchat.gossip.membership.events import Status
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.services.team.host import WEB_UI_DISABLED, HostedLink
-from gossipchat.node.services.team.hosting import Hosting
-from gossipchat.node.times import iso_time
-from gossipchat.team.joining.inviter import describe_computer
-from gossipchat.team.person import Person, PersonChanged, PersonId, PersonKind
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.node.services.team.host import WEB_UI_DISABLED, HostedLink
+from gossipchat.chat.node.services.team.hosting import Hosting
+from gossipchat.chat.team.joining.inviter import describe_computer
+from gossipchat.chat.team.person import Person, PersonChanged, PersonId, PersonKind
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers.invites import describe_code
+from gossipchat.server.api.irc_settings import describe_irc_settings
+from gossipchat.server.api.qr import qr_rows
+from gossipchat.server.api.streams import ItemStream, Listing, call_all, no_items
 
 HANDLERS = Handlers()
 
@@ -297,7 +297,7 @@ async def _autostart(
 
     def apply() -> schema.AutostartInfo:
         # Most nodes never need this module.
-        from gossipchat.base.system.autostart import login_item
+        from gossipchat.server.autostart import login_item
 
         item = login_item(settings.data)
         if request.on:

@@ -8,24 +8,24 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.message_streams import MessagePage
-from gossipchat.api.rendering import renderer_for
-from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.base.errors import UsageError
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.attention import LastInput
-from gossipchat.node.services.messaging.outage_history import (
+from gossipchat.chat.node.services.messaging.attention import LastInput
+from gossipchat.chat.node.services.messaging.outage_history import (
     contact_changes,
 )
-from gossipchat.node.services.messaging.partition_notices import PartitionNotice
-from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.storage.messages.scopes import Thread
-from gossipchat.storage.reading.outages import END_OF_TIME
-from gossipchat.storage.reading.unread import MAX_COUNT
+from gossipchat.chat.node.services.messaging.partition_notices import PartitionNotice
+from gossipchat.chat.storage.messages.scopes import Thread
+from gossipchat.chat.storage.reading.outages import END_OF_TIME
+from gossipchat.chat.storage.reading.unread import MAX_COUNT
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.message_streams import MessagePage
+from gossipchat.server.api.rendering import renderer_for
+from gossipchat.server.api.streams import ItemStream, Listing
 
 HANDLERS = Handlers()
 

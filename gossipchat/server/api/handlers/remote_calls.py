@@ -1,7 +1,5 @@
 """Handle the request that runs a handler on a member."""
 
-from gossipchat.api.cluster_caller import ClusterCaller
-from gossipchat.api.dispatch import Handlers
 from gossipchat.api.protocol import ReplyTimeoutError
 from gossipchat.api.requests import remote_calls as schema
 from gossipchat.base.errors import (
@@ -10,7 +8,9 @@ from gossipchat.base.errors import (
     UnfinishedRequestError,
     WaitTimeoutError,
 )
-from gossipchat.gossip.requests.events import Call, selector
+from gossipchat.cluster.requests.events import Call, selector
+from gossipchat.server.api.cluster_caller import ClusterCaller
+from gossipchat.server.api.dispatch import Handlers
 
 HANDLERS = Handlers()
 

@@ -5,29 +5,29 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers.webhooks import webhooks_added_from
-from gossipchat.api.streams import ItemStream, Listing, call_all
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
 from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
-from gossipchat.gossip.membership.events import Member
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.state_files import read_file
-from gossipchat.node.machines import is_server
-from gossipchat.node.services.team.add_server import add_server
-from gossipchat.node.services.team.cluster_kind import admission_mode_of
-from gossipchat.node.services.team.servers import Server
-from gossipchat.node.services.team.team_admin import (
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
+from gossipchat.chat.node.machines import is_server
+from gossipchat.chat.node.services.team.add_server import add_server
+from gossipchat.chat.node.services.team.cluster_kind import admission_mode_of
+from gossipchat.chat.node.services.team.servers import Server
+from gossipchat.chat.node.services.team.team_admin import (
     DescribedChange,
     PendingReview,
     TeamAdmin,
 )
-from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.storage.messages.written_since import WrittenSince
-from gossipchat.team.person import Person, PersonKind, Role, ServerChanged
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.storage.messages.written_since import WrittenSince
+from gossipchat.chat.team.person import Person, PersonKind, Role, ServerChanged
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.state_files import read_file
+from gossipchat.cluster.membership.events import Member
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers.webhooks import webhooks_added_from
+from gossipchat.server.api.streams import ItemStream, Listing, call_all
 
 HANDLERS = Handlers()
 

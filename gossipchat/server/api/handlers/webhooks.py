@@ -8,8 +8,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,
@@ -17,14 +15,14 @@ from gossipchat.base.errors import (
     StorageError,
 )
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
 from gossipchat.chat.model.room_view import RoomMember
-from gossipchat.member.async_utils import poll_until
-from gossipchat.node.services.alerts.team_webhooks import KnownWebhook
-from gossipchat.node.services.alerts.webhooks import (
+from gossipchat.chat.node.services.alerts.team_webhooks import KnownWebhook
+from gossipchat.chat.node.services.alerts.webhooks import (
     IS_MISSING,
     URL_PATH,
     AddWebhook,
@@ -36,8 +34,10 @@ from gossipchat.node.services.alerts.webhooks import (
     find_private_room,
     no_such_webhook,
 )
-from gossipchat.node.times import iso_time
-from gossipchat.team.person import PersonId, Role
+from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.cluster.member.async_utils import poll_until
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
 
 HANDLERS = Handlers()
 

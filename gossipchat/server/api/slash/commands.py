@@ -8,15 +8,12 @@ its user could not request directly.
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.api import rendering, schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.handlers import conversations, messages, people
+from gossipchat.api import schema
 from gossipchat.api.private_room_text import (
     describe_private_room,
     slash_commands_for,
 )
 from gossipchat.api.schema import InputResult
-from gossipchat.api.slash import descriptions
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.types import MESSAGE_LINK_PREFIX, EntryId
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, Emote, Say, Written
@@ -30,8 +27,12 @@ from gossipchat.chat.model.conversation import (
     is_group,
 )
 from gossipchat.chat.model.markup.links import MESSAGE_LINK
-from gossipchat.node.services.messaging.conversation_names import NAME_PREFIXES
-from gossipchat.team.person import PersonId, PersonKind
+from gossipchat.chat.node.services.messaging.conversation_names import NAME_PREFIXES
+from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.server.api import rendering
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.handlers import conversations, messages, people
+from gossipchat.server.api.slash import descriptions
 
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""

@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from gossipchat.api import schema
 from gossipchat.api.schema import ClientAction
-from gossipchat.api.slash import commands
-from gossipchat.api.slash.commands import CommandCall
+from gossipchat.server.api.slash import commands
+from gossipchat.server.api.slash.commands import CommandCall
 
 HELP_LABEL_WIDTH = 24
 

@@ -16,15 +16,8 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import Handlers
-from gossipchat.api.handlers import messages
-from gossipchat.api.slash import lookalikes
-from gossipchat.api.slash.commands import CommandCall, save_edit
-from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
-from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
-from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.api import lookalikes, schema
+from gossipchat.api.lookalikes import VI_QUIT_COMMANDS
 from gossipchat.base.errors import (
     AmbiguousHandleError,
     RefusedError,
@@ -36,6 +29,12 @@ from gossipchat.base.invisible import is_blank
 from gossipchat.base.types import EntryId, NodeName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.typed_code import without_code
+from gossipchat.server.api.caller import Caller
+from gossipchat.server.api.dispatch import Handlers
+from gossipchat.server.api.handlers import messages
+from gossipchat.server.api.slash.commands import CommandCall, save_edit
+from gossipchat.server.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
+from gossipchat.server.api.streams import ItemStream, Listing
 
 HANDLERS = Handlers()
 

@@ -5,15 +5,15 @@ from typing import NamedTuple
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.protocol import (
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.protocol import (
     Capability,
     IrcRequest,
     Reply,
     conversation_of,
     is_number,
 )
-from gossipchat.node.times import iso_time, parse_iso_time
 
 MAX_PAGE_LENGTH = 100
 """Maximum number of messages that a client can request at once."""

@@ -2,11 +2,11 @@
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.commands.status import answer_status_query
-from gossipchat.frontends.irc.output import STATUS_NICK
-from gossipchat.frontends.irc.paste import as_code
-from gossipchat.frontends.irc.protocol import (
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.commands.status import answer_status_query
+from gossipchat.server.irc.output import STATUS_NICK
+from gossipchat.server.irc.paste import as_code
+from gossipchat.server.irc.protocol import (
     ACTION_PREFIX,
     CTCP_DELIMITER,
     Capability,
@@ -15,7 +15,7 @@ from gossipchat.frontends.irc.protocol import (
     conversation_of,
     is_channel,
 )
-from gossipchat.frontends.irc.rendering import REPLY_TAGS
+from gossipchat.server.irc.rendering import REPLY_TAGS
 
 
 async def privmsg(client: IrcClient, request: IrcRequest) -> None:

@@ -3,17 +3,17 @@
 from base64 import b64decode
 
 from gossipchat import __version__
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.commands.history import MAX_PAGE_LENGTH
-from gossipchat.frontends.irc.output import STATUS_NICK
-from gossipchat.frontends.irc.protocol import (
+from gossipchat.chat.team.identity.handles import MAX_HANDLE_CHARACTERS
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.commands.history import MAX_PAGE_LENGTH
+from gossipchat.server.irc.output import STATUS_NICK
+from gossipchat.server.irc.protocol import (
     SERVER_NAME,
     Capability,
     IrcRequest,
     Numeric,
     Reply,
 )
-from gossipchat.team.identity.handles import MAX_HANDLE_CHARACTERS
 
 FEATURES = (
     "CASEMAPPING=ascii",

@@ -2,12 +2,12 @@
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import any_room_name
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.commands.history import send_backlog
-from gossipchat.frontends.irc.output import STATUS_NICK
-from gossipchat.frontends.irc.protocol import IrcRequest, Numeric, is_channel
-from gossipchat.team.person import PersonKind
+from gossipchat.chat.room_names import any_room_name
+from gossipchat.chat.team.person import PersonKind
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.commands.history import send_backlog
+from gossipchat.server.irc.output import STATUS_NICK
+from gossipchat.server.irc.protocol import IrcRequest, Numeric, is_channel
 
 AUTOJOIN_PERIOD = 15.0
 """Seconds after connecting in which a JOIN probably was not typed by the person."""

@@ -4,10 +4,10 @@ from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.status import NodeStatus, offline_members
 from gossipchat.base.wording import pluralize
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.output import STATUS_NICK, STATUS_SOURCE
-from gossipchat.frontends.irc.protocol import Capability, Reply, is_channel
-from gossipchat.frontends.irc.rendering import wrap
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.output import STATUS_NICK, STATUS_SOURCE
+from gossipchat.server.irc.protocol import Capability, Reply, is_channel
+from gossipchat.server.irc.rendering import wrap
 
 SLASH_COMMANDS = frozenset(
     {

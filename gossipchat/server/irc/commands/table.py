@@ -13,16 +13,16 @@ from gossipchat.base.errors import (
     RateLimitError,
     UnknownPersonError,
 )
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.commands import (
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.commands import (
     history,
     messages,
     registration,
     rooms,
     users,
 )
-from gossipchat.frontends.irc.protocol import IrcRequest, Numeric, Reply, parse_line
-from gossipchat.frontends.irc.rendering import wrap
+from gossipchat.server.irc.protocol import IrcRequest, Numeric, Reply, parse_line
+from gossipchat.server.irc.rendering import wrap
 
 
 class Phase(Enum):

@@ -1,11 +1,11 @@
 """The commands about people."""
 
 from gossipchat.api import schema
-from gossipchat.frontends.irc.client import IrcClient
-from gossipchat.frontends.irc.people import IrcPerson
-from gossipchat.frontends.irc.protocol import SERVER_NAME, IrcRequest, Numeric
-from gossipchat.frontends.irc.rendering import HOST, username_of
-from gossipchat.team.identity.handles import MAX_HANDLE_CHARACTERS
+from gossipchat.chat.team.identity.handles import MAX_HANDLE_CHARACTERS
+from gossipchat.server.irc.client import IrcClient
+from gossipchat.server.irc.people import IrcPerson
+from gossipchat.server.irc.protocol import SERVER_NAME, IrcRequest, Numeric
+from gossipchat.server.irc.rendering import HOST, username_of
 
 
 async def nick(client: IrcClient, request: IrcRequest) -> None:

@@ -21,10 +21,10 @@ from gossipchat import __version__
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.wording import shorten
-from gossipchat.frontends.tls import generate_key_pem
-from gossipchat.frontends.web.certificates.schedule import AuthorityBusyError
-from gossipchat.member.net.addresses import canonical_ip
-from gossipchat.member.net.http_times import parse_http_date, parse_retry_after
+from gossipchat.cluster.member.net.addresses import canonical_ip
+from gossipchat.cluster.member.net.http_times import parse_http_date, parse_retry_after
+from gossipchat.server.tls import generate_key_pem
+from gossipchat.server.web.certificates.schedule import AuthorityBusyError
 
 REQUEST_TIMEOUT = 30
 

@@ -31,23 +31,23 @@ from gossipchat.base.system.data_files import (
     DataFile,
 )
 from gossipchat.base.warnings import CERTIFICATE, Problem
-from gossipchat.frontends.http import AnonymousHttpFactory, send_response, send_text
-from gossipchat.frontends.preauth_limits import SlotLimits
-from gossipchat.frontends.tls import certificate_of, generate_key_pem, parse_tls_options
-from gossipchat.frontends.web.certificates.schedule import (
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
+from gossipchat.cluster.member.net.transport import ThrottledTcpPort
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.member.state_files import read_file, write_file
+from gossipchat.server.http import AnonymousHttpFactory, send_response, send_text
+from gossipchat.server.preauth_limits import SlotLimits
+from gossipchat.server.tls import certificate_of, generate_key_pem, parse_tls_options
+from gossipchat.server.web.certificates.schedule import (
     Attempts,
     AuthorityBusyError,
     RenewalSchedule,
     Validity,
 )
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.daemon_thread import call_in_daemon_thread
-from gossipchat.member.net.transport import ThrottledTcpPort
-from gossipchat.member.running import RunningMember
-from gossipchat.member.state_files import read_file, write_file
 
 if TYPE_CHECKING:
-    from gossipchat.frontends.web.certificates.authority import Authority
+    from gossipchat.server.web.certificates.authority import Authority
 
 log = Logger()
 
@@ -172,7 +172,7 @@ class CertificateService(Service):
         return max(schedule.time_until_order(self._now()), 1.0)
 
     def _connect(self) -> Authority:
-        from gossipchat.frontends.web.certificates.authority import Authority
+        from gossipchat.server.web.certificates.authority import Authority
 
         return Authority(self._settings.acme_directory, self._files.account_key())
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from gossipchat.base.warnings import KINDS, Problem
-from gossipchat.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
 
 _start = WarningList.start
 

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from testbed.lab.forking import run_forked
 from tests.reactors import reactor
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 GOSSIPCHAT = (sys.executable, "-m", "gossipchat.apps.cli")
 ENVIRONMENT = {**os.environ, "LANG": "C.UTF-8", "TZ": "UTC", "HOME": "/nonexistent"}

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
 from gossipchat.client.formatting.cluster import format_status
-from gossipchat.gossip.membership.events import QueryReply, Status
+from gossipchat.cluster.membership.events import QueryReply, Status
 from tests.fakes import FakeNode
 from tests.unit.apps.cli.builders import run, run_on, start_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 KEY = base64.b64encode(bytes(range(32))).decode()
 KEY_PATTERN = re.compile(r"[A-Za-z0-9+/]{43}=")

@@ -11,7 +11,7 @@ from gossipchat.apps.cli.commands import MODULES, load_commands
 from gossipchat.apps.cli.group import CATALOG
 from gossipchat.base.errors import RateLimitError, RefusedError, StorageError
 from tests.unit.apps.cli.builders import GOSSIPCHAT, run, run_on, start_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 gossipchat = load_commands()
 
@@ -35,7 +35,7 @@ async def test_refused_request_prints_the_reason_and_exits_with_status_1(
 async def test_request_through_a_node_of_the_first_release_says_that_it_is_too_old(
     served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gossipchat.api.connection.__version__", "1.0.0")
+    monkeypatch.setattr("gossipchat.server.api.connection.__version__", "1.0.0")
 
     command = await run_on(served, "request", "uptime")
 

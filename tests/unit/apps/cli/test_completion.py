@@ -9,7 +9,7 @@ from gossipchat.apps.cli.commands import load_commands
 from gossipchat.apps.cli.completion import COMPLETION_ENV_VAR, SHELLS
 from gossipchat.apps.cli.group import CATALOG, CatalogEntry
 from tests.unit.apps.cli.builders import ENVIRONMENT, run
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 gossipchat = load_commands()
 

@@ -7,9 +7,9 @@ Scripts depend on both, so neither may follow a change of the classes' hierarchy
 import pytest
 from twisted.python.failure import Failure
 
-from gossipchat.api.connection import error_object
 from gossipchat.apps.cli.main import exit_status_for
 from gossipchat.base import errors
+from gossipchat.server.api.connection import error_object
 
 
 @pytest.mark.parametrize(

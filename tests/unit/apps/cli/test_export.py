@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from markdown_it import MarkdownIt
 
-from gossipchat.api.export.timeline import PAGE_LENGTH
+from gossipchat.server.api.export.timeline import PAGE_LENGTH
 from tests.unit.apps.cli.builders import run_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 
 class Page(HTMLParser):

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.threads import deferToThread
 
 from tests.unit.apps.cli.builders import GOSSIPCHAT, start_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 STDOUT_FD = 1
 STDERR_FD = 2

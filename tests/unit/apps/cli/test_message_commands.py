@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.unit.apps.cli.builders import run_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 UNKNOWN_ID = f"{'0' * 64}/1/1"
 ID_FIELDS = ["id", "author", "epoch", "seq"]

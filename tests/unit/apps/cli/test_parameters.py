@@ -6,7 +6,7 @@ import click
 import pytest
 
 from gossipchat.apps.cli.parameters import past_time
-from gossipchat.node.times import parse_iso_time
+from gossipchat.base.system.iso_times import parse_iso_time
 
 
 def parse(text: str) -> datetime:

@@ -6,8 +6,8 @@ import pytest
 
 from gossipchat.apps.cli.commands.invites import read_code
 from gossipchat.base.types import Address
-from gossipchat.gossip.wire.frames import FINGERPRINT_BYTES
-from gossipchat.team.joining.join_code import SECRET_BYTES, JoinCode
+from gossipchat.chat.team.joining.join_code import SECRET_BYTES, JoinCode
+from gossipchat.cluster.wire.frames import FINGERPRINT_BYTES
 
 CODE = JoinCode(
     inviter=bytes(FINGERPRINT_BYTES),

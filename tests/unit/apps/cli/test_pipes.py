@@ -5,16 +5,16 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from gossipchat.api.chat_api import ChatApi
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
-from gossipchat.frontends.socket import SocketFrontend
+from gossipchat.server.api.chat_api import ChatApi
+from gossipchat.server.socket import SocketFrontend
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.reactors import reactor
-from tests.unit.api.builders import numbered_texts
 from tests.unit.apps.cli.builders import run_on, start_on
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.api.builders import numbered_texts
+from tests.unit.server.conftest import ServedNode
 
 
 def stored_texts(served: ServedNode) -> list[str]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 import urwid
 
-from tests.unit.frontends.conftest import served as served
+from tests.unit.server.conftest import served as served
 
 
 @pytest.fixture(autouse=True)

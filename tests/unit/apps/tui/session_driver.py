@@ -11,7 +11,7 @@ from gossipchat.apps.tui.plain_session import PlainSession
 from gossipchat.base.errors import NodeStoppedError, RateLimitError, RefusedError
 from gossipchat.client.connection import ApiResponse
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 TIME = re.compile(r"^(\d{4}-\d\d-\d\d )?\d\d:\d\d ")
 

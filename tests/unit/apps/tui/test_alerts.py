@@ -2,9 +2,9 @@
 
 import json
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.frontends.web.slack_payloads import parse_request
+from gossipchat.chat.room_names import RoomName
+from gossipchat.server.web.slack_payloads import parse_request
 from tests.fakes import FakeNode
 from tests.unit.apps.tui.screen_driver import ScreenDriver
 

@@ -8,9 +8,9 @@ from gossipchat.api import schema
 from gossipchat.apps.tui.typists import EXPIRY, REPEAT_INTERVAL, Typists
 from gossipchat.chat.model.conversation import ConversationId
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.apps.tui.screen_driver import ScreenDriver
 from tests.unit.apps.tui.session_driver import stored_texts
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 def ui_and_bob() -> tuple[ScreenDriver, InMemoryClient]:

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.machines import TEAM
-from gossipchat.node.services.team.servers import Server
+from gossipchat.chat.node.machines import TEAM
+from gossipchat.chat.node.services.team.servers import Server
+from gossipchat.cluster.membership.events import Status
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.api.chat_api import ChatApi
-from gossipchat.frontends.socket import SocketFrontend
+from gossipchat.server.api.chat_api import ChatApi
+from gossipchat.server.socket import SocketFrontend
 from testbed.lab import child_pids, is_running
 from tests.integration.support import wait_until
 from tests.reactors import reactor
 from tests.unit.apps.cli.builders import ENVIRONMENT, GOSSIPCHAT, Command, run
-from tests.unit.frontends.conftest import ServedNode
+from tests.unit.server.conftest import ServedNode
 
 ESCAPE_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 

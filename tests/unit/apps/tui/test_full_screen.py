@@ -8,10 +8,10 @@ from gossipchat.apps.tui.message_rows import MAX_LINES, TRUNCATED
 from gossipchat.apps.tui.notices import CAME_ONLINE, PresenceNotice
 from gossipchat.apps.tui.timeline import MAX_TIMELINE_ITEMS, PAGE_SIZE
 from gossipchat.base.errors import StorageError
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.chat.model.conversation import parse_room
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.times import iso_time
+from gossipchat.cluster.membership.events import Status
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam

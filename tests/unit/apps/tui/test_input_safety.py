@@ -24,9 +24,9 @@ from gossipchat.apps.tui.plain import LineEditor
 from gossipchat.apps.tui.plain_session import PlainSession
 from gossipchat.base.errors import RefusedError
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
 from tests.unit.apps.tui.screen_driver import ScreenDriver, paste_keys
 from tests.unit.apps.tui.session_driver import SessionDriver
+from tests.unit.server.api.builders import InMemoryClient
 
 WORD = re.compile(r"w\d+x")
 DIRECT_MESSAGE = re.compile(r"/msg (bob|carol)")

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from tests.unit.apps.tui.screen_driver import ScreenDriver
 from tests.unit.apps.tui.session_driver import SessionDriver
 

@@ -1,22 +1,23 @@
 """
 Tests for the plain mode's session, and through it for what both modes share.
 
-The slash commands themselves run in the node, and are tested in ``tests/unit/api``.
+The slash commands themselves run in the node, and are tested in
+``tests/unit/server/api``.
 """
 
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.api.rendering import EXPIRY_NOTICE
 from gossipchat.apps.tui.plain_session import (
     BACKLOG_SIZE,
 )
 from gossipchat.base.errors import RateLimitError, RefusedError
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.rendering import EXPIRY_NOTICE
 from tests.fakes import FakeNode
-from tests.unit.api.builders import node_with_messages
 from tests.unit.apps.tui.builders import receipt_for
 from tests.unit.apps.tui.session_driver import SessionDriver, stored_texts
+from tests.unit.server.api.builders import node_with_messages
 
 
 @pytest.fixture

@@ -9,11 +9,11 @@ from random import Random
 import pytest
 
 from gossipchat.apps.tui.outbox import now_ms
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.reading.unread import MAX_COUNT
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.reading.unread import MAX_COUNT
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices
 from tests.multinode.phones import Phone

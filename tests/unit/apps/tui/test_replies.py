@@ -1,8 +1,8 @@
 """Tests for writing and showing replies in the full-screen mode."""
 
 from gossipchat.base.errors import RefusedError
-from tests.unit.api.builders import InMemoryClient
 from tests.unit.apps.tui.screen_driver import ScreenDriver
+from tests.unit.server.api.builders import InMemoryClient
 
 
 def quotes(ui: ScreenDriver) -> list[str]:

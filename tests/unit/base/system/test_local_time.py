@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from gossipchat.base.system.iso_times import iso_time, parse_iso_time
 from gossipchat.base.system.local_time import find_zone, parse_period
 from gossipchat.client.formatting.text import format_time
-from gossipchat.node.times import iso_time, parse_iso_time
 
 SUMMER_MS = parse_iso_time("2026-07-01T10:00:00Z")
 

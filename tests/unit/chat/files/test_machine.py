@@ -30,24 +30,24 @@ from gossipchat.chat.files.messages import (
 )
 from gossipchat.chat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.chat.files.serving import MAX_READING
-from gossipchat.gossip.effects import Count, Notify, StartTimer, TimerFired
-from gossipchat.gossip.transfers import events as paths
-from gossipchat.gossip.transfers import machine as transfers
-from gossipchat.gossip.transfers.machine import (
+from gossipchat.cluster.effects import Count, Notify, StartTimer, TimerFired
+from gossipchat.cluster.transfers import events as paths
+from gossipchat.cluster.transfers import machine as transfers
+from gossipchat.cluster.transfers.machine import (
     GREETING,
     MAX_CALLED_SEARCHES,
     MAX_CONNECTIONS,
 )
-from gossipchat.gossip.transfers.messages import (
+from gossipchat.cluster.transfers.messages import (
     MAX_MESSAGE_BYTES,
     TransferMessage,
     encode_message,
 )
-from gossipchat.gossip.transfers.search import MAX_WAITING_MESSAGES
-from gossipchat.gossip.transfers.window import MESSAGE_OVERHEAD
-from gossipchat.gossip.wire.datagrams import DatagramMessage, TransferCall
-from gossipchat.gossip.wire.frames import NONCE_BYTES, SegmentAck, TransferSegment
-from tests.unit.chat.builders import ADDRESS, of_type
+from gossipchat.cluster.transfers.search import MAX_WAITING_MESSAGES
+from gossipchat.cluster.transfers.window import MESSAGE_OVERHEAD
+from gossipchat.cluster.wire.datagrams import DatagramMessage, TransferCall
+from gossipchat.cluster.wire.frames import NONCE_BYTES, SegmentAck, TransferSegment
+from tests.unit.chat.protocol.builders import ADDRESS, of_type
 
 LOCAL = AuthorKey(b"l" * 32)
 PEERS = [AuthorKey(number.to_bytes(32)) for number in range(MAX_CONNECTIONS + 1)]

@@ -5,7 +5,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from gossipchat.chat.core.decoding import decode_payload
 from gossipchat.chat.files.reference import MAX_FILE_BYTES
 from gossipchat.chat.model.attachments import (
     MAX_FILE_NAME_BYTES,
@@ -17,6 +16,7 @@ from gossipchat.chat.model.attachments import (
 )
 from gossipchat.chat.model.bodies import attachment_of
 from gossipchat.chat.model.validation import clean_body
+from gossipchat.chat.protocol.core.decoding import decode_payload
 from gossipchat.client.files import safe_file_name
 
 FILE = {"size": 1, "digest": bytes(32), "key": b"k" * 32}

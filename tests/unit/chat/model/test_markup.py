@@ -33,7 +33,7 @@ from gossipchat.chat.model.spans import (
     walk,
     with_current_nicks,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 ANNA = PersonId("a" * 32)
 OTHER_BERT = PersonId("b" * 32)

@@ -14,10 +14,10 @@ from gossipchat.chat.model.replies import (
     excerpt_of,
 )
 from gossipchat.chat.model.spans import Text
-from gossipchat.gossip.log.entry import MAX_WALL_MS
-from gossipchat.gossip.log.feed import Author
+from gossipchat.cluster.log.entry import MAX_WALL_MS
+from gossipchat.cluster.log.feed import Author
 from tests.multinode.room_nodes import WALL
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     BOB,
     CARL,
     chat_node,

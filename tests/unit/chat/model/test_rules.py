@@ -12,15 +12,15 @@ from gossipchat.chat.model.bodies import Replacing
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rules, change_id
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.storage.messages.conversations import (
     read_topic,
     summarize_conversations,
 )
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 from testbed.simulator.disk import StoredRules
 from tests.multinode.authority import Forger, Office
 from tests.multinode.room_nodes import WALL, Node, play
-from tests.unit.chat.builders import rejection_of
+from tests.unit.chat.protocol.builders import rejection_of
 
 
 def state_on(node: Node) -> dict[str, object]:

@@ -16,7 +16,7 @@ from gossipchat.chat.model.search_query import (
 )
 from gossipchat.chat.model.spans import Match, Spans, plain_text, walk
 from gossipchat.chat.model.words import search_form, stream_safe
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 
 def result_for(query: str, text: str) -> Spans:

@@ -11,13 +11,18 @@ from zipfile import ZipFile
 import pytest
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.gossip.kv.events import Marks, SaveRows
-from gossipchat.gossip.wire.frames import FOREVER, Row
-from gossipchat.member import kv_file
-from gossipchat.member.data_dir import read_identity
-from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
-from gossipchat.storage.engine.database import SCHEMA_VERSION, connect
-from tests.unit.storage.builders import WALL, open_storage
+from gossipchat.chat.node.backup import (
+    MANIFEST,
+    restore_backup,
+    stream_backup,
+    write_backup,
+)
+from gossipchat.chat.storage.engine.database import SCHEMA_VERSION, connect
+from gossipchat.cluster.kv.events import Marks, SaveRows
+from gossipchat.cluster.member import kv_file
+from gossipchat.cluster.member.data_dir import read_identity
+from gossipchat.cluster.wire.frames import FOREVER, Row
+from tests.unit.chat.storage.builders import WALL, open_storage
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"
 

@@ -12,33 +12,33 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.chat.core.events import MessagesDiscarded, SendRequest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.effects import BackfillRequest, Gap
-from gossipchat.gossip.membership.events import (
-    Member,
-    MemberForgotten,
-    Status,
-)
-from gossipchat.member.changes import Change
-from gossipchat.member.monitoring.status_watch import (
-    STATUS_POLL_INTERVAL,
-    STATUS_REFRESH_DELAY,
-)
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.messaging.conversations import MIN_REFRESH_INTERVAL
-from gossipchat.node.services.messaging.messages import (
+from gossipchat.chat.node.services.messaging.conversations import MIN_REFRESH_INTERVAL
+from gossipchat.chat.node.services.messaging.messages import (
     BACKFILL_STALL_TIMEOUT,
     BACKFILL_TIMEOUT,
     POLL_INTERVAL,
 )
-from gossipchat.node.services.messaging.partition_notices import SETTLE_DELAY
+from gossipchat.chat.node.services.messaging.partition_notices import SETTLE_DELAY
+from gossipchat.chat.protocol.core.events import MessagesDiscarded, SendRequest
+from gossipchat.chat.room_names import RoomName
+from gossipchat.cluster.effects import BackfillRequest, Gap
+from gossipchat.cluster.member.changes import Change
+from gossipchat.cluster.member.monitoring.status_watch import (
+    STATUS_POLL_INTERVAL,
+    STATUS_REFRESH_DELAY,
+)
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import (
+    Member,
+    MemberForgotten,
+    Status,
+)
 from tests.fakes import FakeNode
-from tests.unit.node.builders import logging_failures, outcome
+from tests.unit.chat.node.builders import logging_failures, outcome
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 FEED = FeedId(AuthorKey(b"a" * 32), 7)

@@ -6,20 +6,20 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.msgpack import encode
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.gossip.effects import RequestRejected
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.messages.broadcasts import read_broadcasts
-from gossipchat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.broadcasts import read_broadcasts
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.cluster.effects import RequestRejected
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
 from tests.multinode.room_nodes import WALL, Node, signing_key
 
 ANN = signing_key("ann")

@@ -11,8 +11,6 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId, Reference
-from gossipchat.chat.core.encryption import DIRECT_CONTEXT, NodeCipher
-from gossipchat.chat.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     Archive,
@@ -27,16 +25,18 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
-from gossipchat.gossip.effects import RequestRejected
-from gossipchat.gossip.log.feed import Author
-from gossipchat.team.encryption_keys import seal
-from gossipchat.team.identity.people import People
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.person import OWNER, AccountId
+from gossipchat.chat.protocol.core.encryption import DIRECT_CONTEXT, NodeCipher
+from gossipchat.chat.protocol.core.local_devices import LocalDevice, LocalDevices
+from gossipchat.chat.team.encryption_keys import seal
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.person import OWNER, AccountId
+from gossipchat.cluster.effects import RequestRejected
+from gossipchat.cluster.log.feed import Author
 from testbed.simulator.encryption import seal_with
 from tests.ciphers import cipher_of, published_key_of, readers
 from tests.multinode.room_nodes import Node
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     ANN,
     BOB,
     CARL,

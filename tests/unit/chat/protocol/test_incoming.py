@@ -7,25 +7,25 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core import events
 from gossipchat.chat.model.bodies import Kick, Reaction, Say, SendableBody, text_of
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
 from gossipchat.chat.model.validation import clean_body
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import BatchesPersisted
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.team.person import AccountId, person_id
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import BatchesPersisted
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
     ReceiptQueryDatagram,
     SendDatagram,
 )
-from gossipchat.team.person import AccountId, person_id
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers
 from tests.multinode.room_nodes import WALL, Node
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     BOB,
     CARL,
     LOBBY,

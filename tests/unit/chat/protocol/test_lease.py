@@ -5,11 +5,11 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.delivery.lease import FeedLease
-from gossipchat.gossip.effects import Moment
-from gossipchat.gossip.log.clock import COUNTER_BITS, OrderClock
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.push_rate import MAX_HELD_WORK
+from gossipchat.chat.protocol.delivery.lease import FeedLease
+from gossipchat.cluster.effects import Moment
+from gossipchat.cluster.log.clock import COUNTER_BITS, OrderClock
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.push_rate import MAX_HELD_WORK
 
 MOMENT = Moment(now=0.0, wall_ms=1_790_000_000_000)
 

@@ -11,14 +11,11 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.types import MAX_SEQ, Reference
-from gossipchat.chat.core.events import BroadcastRequest
-from gossipchat.chat.delivery.news import CHECK_INTERVAL, OFFERED_WAIT, WAIT
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.entries import BroadcastPayload, EntryKind
-from gossipchat.gossip.effects import HistoryEnd, HistoryFound
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.storage.messages.broadcasts import (
+from gossipchat.chat.protocol.core.events import BroadcastRequest
+from gossipchat.chat.protocol.delivery.news import CHECK_INTERVAL, OFFERED_WAIT, WAIT
+from gossipchat.chat.storage.messages.broadcasts import (
     FIRST_NEWS,
     MAX_PAGE_BYTES,
     POSITION_STEP,
@@ -27,14 +24,17 @@ from gossipchat.storage.messages.broadcasts import (
     read_broadcasts,
     read_recent_history,
 )
-from gossipchat.storage.messages.pages import (
+from gossipchat.chat.storage.messages.pages import (
     find_resume_position,
     find_stream_position,
     read_expiries,
     read_news,
 )
+from gossipchat.cluster.effects import HistoryEnd, HistoryFound
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 from tests.multinode.room_nodes import Node, play
-from tests.unit.chat.builders import catch_up, chat_node, raw_entry, say
+from tests.unit.chat.protocol.builders import catch_up, chat_node, raw_entry, say
 
 
 def streamed(node: Node) -> list[str]:

@@ -8,12 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import Persist
-from gossipchat.chat.delivery import grouping
-from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
@@ -31,14 +26,19 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Bold, Mention, Text
 from gossipchat.chat.model.validation import validate_body
-from gossipchat.gossip import effects
-from gossipchat.gossip.effects import RequestCompleted, RequestRejected
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES
-from gossipchat.gossip.replication.push_rate import PushPacer
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.team.person import AccountId
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import Persist
+from gossipchat.chat.protocol.delivery import grouping
+from gossipchat.chat.protocol.delivery.outgoing import MAX_WAITING_BYTES
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import AccountId
+from gossipchat.cluster import effects
+from gossipchat.cluster.effects import RequestCompleted, RequestRejected
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES
+from gossipchat.cluster.replication.push_rate import PushPacer
+from gossipchat.cluster.replication.state import TimerKey
 from tests.multinode.room_nodes import Node
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     ANN,
     BOB,
     broadcasts_on,

@@ -11,9 +11,6 @@ from msgspec.msgpack import encode
 
 from gossipchat.base.errors import ConfigError, RefusedError, UsageError
 from gossipchat.base.types import Address, AuthorKey, EntryId, FeedId, NodeName
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.events import Effect, StoredChat
-from gossipchat.chat.core.state import ChatState, ChatTimer
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.model.presence_types import (
     Presence,
@@ -21,25 +18,28 @@ from gossipchat.chat.model.presence_types import (
     SessionsChanged,
     SessionState,
 )
-from gossipchat.chat.presence.profiles import profiles_in
-from gossipchat.chat.presence.tracker import PresenceTable
-from gossipchat.gossip.effects import Notify, Publish, StartTimer
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import (
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core.events import Effect, StoredChat
+from gossipchat.chat.protocol.core.state import ChatState, ChatTimer
+from gossipchat.chat.protocol.presence.profiles import profiles_in
+from gossipchat.chat.protocol.presence.tracker import PresenceTable
+from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.cluster.effects import Notify, Publish, StartTimer
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import (
     REGISTER_ENTRY_BYTES,
     REGISTERS,
     Author,
     Feed,
     Segment,
 )
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
-from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
-from gossipchat.team.person import AccountId, PersonId
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges
+from gossipchat.cluster.membership.events import Member, MemberForgotten, Status
 from testbed.member_list import ManualMemberList, listed
 from tests.ciphers import cipher_of
 from tests.fakes import identity_of
-from tests.unit.chat.builders import raw_entry
+from tests.unit.chat.protocol.builders import raw_entry
 
 ADDRESS = Address("127.0.0.1", 7946)
 START_MS = 1_790_000_000_000

@@ -4,20 +4,20 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName, Reference
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.protocol.core.events import (
     BroadcastRequest,
     Effect,
     ReceiptChanged,
     ReceiptRequest,
     SendRequest,
 )
-from gossipchat.chat.delivery.receipts import MAX_COPY_QUERIES
-from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import BatchesArrived, Notify, RequestCompleted
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.chat.protocol.delivery.receipts import MAX_COPY_QUERIES
+from gossipchat.cluster.effects import BatchesArrived, Notify, RequestCompleted
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.membership.events import Member, MemberForgotten, Status
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
     ReceiptQueryDatagram,
@@ -25,7 +25,7 @@ from gossipchat.gossip.wire.datagrams import (
 )
 from testbed.member_list import listed
 from tests.multinode.room_nodes import WALL, Node, signing_key
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     chat_node,
     is_idle,
     key_of,

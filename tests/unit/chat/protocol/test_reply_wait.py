@@ -3,14 +3,14 @@
 import pytest
 
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core import events
-from gossipchat.chat.delivery.news import CHECK_INTERVAL
-from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
-from gossipchat.chat.machine import REVEAL_RETRY_DELAY
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.log.feed import Author
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.delivery.news import CHECK_INTERVAL
+from gossipchat.chat.protocol.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
+from gossipchat.chat.protocol.machine import REVEAL_RETRY_DELAY
+from gossipchat.cluster.log.feed import Author
 from tests.multinode.room_nodes import Node
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     BOB,
     CARL,
     chat_node,

@@ -1,11 +1,11 @@
 """Tests for the first entries of a node that continues its feed after a restart."""
 
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.events import LinkOpened
-from gossipchat.gossip.replication.machine import COMPARISON_TIME
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.events import LinkOpened
+from gossipchat.cluster.replication.machine import COMPARISON_TIME
 from tests.multinode.room_nodes import WALL, Node
-from tests.unit.chat.builders import BOB, chat_node, key_of, next_batch, say
+from tests.unit.chat.protocol.builders import BOB, chat_node, key_of, next_batch, say
 
 
 def restarted_node() -> Node:

@@ -8,8 +8,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.core.encryption import NodeCipher
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.protocol.core.encryption import NodeCipher
+from gossipchat.chat.protocol.core.shared_items import (
     HeldItem,
     ItemKind,
     ReadPage,
@@ -20,9 +20,9 @@ from gossipchat.chat.core.shared_items import (
     read_handover,
     write_handover,
 )
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.entry import Entry
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of
 

@@ -1,7 +1,7 @@
 """Tests for what chat writes when a new node starts."""
 
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.node.machines import chat_of
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.cluster.membership.member_list import MembersChanged
 from tests.fakes import FakeNode
 
 

@@ -4,20 +4,20 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import LocalInput, LocalTyping, PersonTyping
-from gossipchat.chat.delivery.typing_hints import DOMAIN, MIN_HINT_INTERVAL
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.chat.protocol.core.events import LocalInput, LocalTyping, PersonTyping
+from gossipchat.chat.protocol.delivery.typing_hints import DOMAIN, MIN_HINT_INTERVAL
+from gossipchat.chat.team.encryption_keys import seal
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     SendDatagram,
     TypingDatagram,
 )
-from gossipchat.team.encryption_keys import seal
 from tests.ciphers import cipher_of, published_key_of
 from tests.multinode.room_nodes import ROOM, Node, play
-from tests.unit.chat.builders import (
+from tests.unit.chat.protocol.builders import (
     ANN,
     BOB,
     CARL,

@@ -14,10 +14,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, Reference
-from gossipchat.chat.core.decoding import build_message
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.bodies import SendableBody
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import parse_query
+from gossipchat.chat.protocol.core.decoding import build_message
+from gossipchat.chat.protocol.core.events import (
     JudgeActions,
     Persist,
     Persisted,
@@ -26,36 +31,31 @@ from gossipchat.chat.core.events import (
     StorageRequest,
     StoredBatch,
 )
-from gossipchat.chat.model import bodies
-from gossipchat.chat.model.bodies import SendableBody
-from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.search_query import parse_query
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.engine.database import (
     SHARD_SIZE,
     connect,
     fetch_value,
     to_unsigned,
 )
-from gossipchat.storage.messages.amendments import read_message
-from gossipchat.storage.messages.pages import read_messages
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import conversation_from_id, message_from_row
-from gossipchat.storage.messages.scopes import Scope
-from gossipchat.storage.messages.search import indexed_up_to, search, update_index
-from gossipchat.storage.retention import Step
-from gossipchat.storage.startup import StoredState
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG, Storage
-from gossipchat.storage.writing.facts import Fact
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.team.person import OWNER, AccountId, person_id
-from gossipchat.team.roster.admins import Appointment
+from gossipchat.chat.storage.messages.amendments import read_message
+from gossipchat.chat.storage.messages.pages import read_messages
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import conversation_from_id, message_from_row
+from gossipchat.chat.storage.messages.scopes import Scope
+from gossipchat.chat.storage.messages.search import indexed_up_to, search, update_index
+from gossipchat.chat.storage.retention import Step
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.storage.storage import MAX_IDLE_BACKLOG, Storage
+from gossipchat.chat.storage.writing.facts import Fact
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.team.person import OWNER, AccountId, person_id
+from gossipchat.chat.team.roster.admins import Appointment
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.events import CorruptionFound, FloorRaised
 
 T = TypeVar("T")
 
@@ -360,7 +360,7 @@ def decoded_entries() -> Iterator[list[int]]:
         numbers.append(row[0])
         return message_from_row(row)
 
-    with patch("gossipchat.storage.messages.reader.message_from_row", decode):
+    with patch("gossipchat.chat.storage.messages.reader.message_from_row", decode):
         yield numbers
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.storage.builders import BlockingStorage, open_storage
+from tests.unit.chat.storage.builders import BlockingStorage, open_storage
 
 
 @pytest.fixture

@@ -7,15 +7,15 @@ from random import Random
 import pytest
 
 from gossipchat.base.errors import StorageError
-from gossipchat.chat.core.events import News, Persist, StoredBatch
-from gossipchat.gossip.effects import HistoryEnd
-from gossipchat.gossip.log.entry import BROADCAST_KIND, Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.engine.database import SCHEMA
-from gossipchat.storage.messages.broadcasts import RANDOM_BITS
-from gossipchat.storage.writing.batch_writer import write_batches, write_broadcasts
-from gossipchat.storage.writing.tables import LogTables
-from tests.unit.storage.builders import BOB, WALL, make_author
+from gossipchat.chat.protocol.core.events import News, Persist, StoredBatch
+from gossipchat.chat.storage.engine.database import SCHEMA
+from gossipchat.chat.storage.messages.broadcasts import RANDOM_BITS
+from gossipchat.chat.storage.writing.batch_writer import write_batches, write_broadcasts
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.effects import HistoryEnd
+from gossipchat.cluster.log.entry import BROADCAST_KIND, Entry
+from gossipchat.cluster.log.feed import Author
+from tests.unit.chat.storage.builders import BOB, WALL, make_author
 
 
 def new_tables() -> LogTables:

@@ -1,4 +1,6 @@
-"""No thread may be the first to decode a type. See ``gossipchat.storage.decoders``."""
+"""
+No thread may be the first to decode a type. See ``gossipchat.chat.storage.decoders``.
+"""
 
 import re
 import subprocess
@@ -7,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.storage import decoders
+from gossipchat.chat.storage import decoders
 
 DECODED_TYPE = re.compile(
     r"(?:try_decode\(.*?, |decode\(.*, type=)(?:list\[)?([A-Z]\w+)"
@@ -17,8 +19,8 @@ LIST_PYTHON_CALLS = """
 import sys
 from pathlib import Path
 from gossipchat.chat.model.entries import try_decode
-from gossipchat.storage.decoders import DECODED_TYPES
-from gossipchat.storage.storage import Storage
+from gossipchat.chat.storage.decoders import DECODED_TYPES
+from gossipchat.chat.storage.storage import Storage
 
 Storage(Path("never opened"))
 calls = set()
@@ -33,8 +35,8 @@ LIST_PYTHON_CALLS_FOR_FRAMES = """
 import sys
 from typing import get_args
 import msgspec
-from gossipchat.gossip.wire.datagrams import Datagram
-from gossipchat.gossip.wire.frames import Frame
+from gossipchat.cluster.wire.datagrams import Datagram
+from gossipchat.cluster.wire.frames import Frame
 
 classes = get_args(Frame | Datagram)
 calls = set()
@@ -51,7 +53,8 @@ print(*(code.co_name for code in calls))
 
 def test_every_type_that_storage_or_chat_decodes_is_in_decoded_types() -> None:
     package = Path(decoders.__file__).parents[1]
-    paths = [*package.glob("storage/**/*.py"), *package.glob("chat/**/*.py")]
+    parts = ("storage", "protocol", "model", "files")
+    paths = [path for part in parts for path in (package / part).rglob("*.py")]
     sources = [path.read_text(encoding="utf-8") for path in paths]
     decoded = {name for source in sources for name in DECODED_TYPE.findall(source)}
 

@@ -11,17 +11,17 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from gossipchat.base.errors import StorageError
-from gossipchat.chat.core.events import OpenMessages
-from gossipchat.storage.storage import Storage
+from gossipchat.chat.protocol.core.events import OpenMessages
+from gossipchat.chat.storage.storage import Storage
 from tests.privileges import requires_other_users
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     BlockingStorage,
     call_and_wait,
     make_entry,
     open_storage,
 )
 
-PROJECT_ROOT = Path(__file__).parents[3]
+PROJECT_ROOT = Path(__file__).parents[4]
 
 requires_strace = pytest.mark.skipif(
     not shutil.which("strace"), reason="strace is not installed"
@@ -37,7 +37,7 @@ def trace_writes(
     writer = [
         sys.executable,
         "-m",
-        "tests.unit.storage.writer_process",
+        "tests.unit.chat.storage.writer_process",
         str(path),
         origin,
     ]
@@ -156,7 +156,7 @@ OPEN_AS_NOBODY = """
 import os, sys
 from pathlib import Path
 from gossipchat.base.errors import StorageError
-from gossipchat.storage.storage import Storage
+from gossipchat.chat.storage.storage import Storage
 os.setgroups([])
 os.setgid(65534)
 os.setuid(65534)

@@ -8,15 +8,14 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import EntryId, FeedId, Reference
-from gossipchat.chat.core.events import Reveal
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import BatchesArrived, Rename
-from gossipchat.gossip.log.batch import Batch, sign_batch
-from gossipchat.gossip.log.feed import Segment, branch_of
-from gossipchat.gossip.replication.events import Load, Loaded
-from gossipchat.storage.branches import BATCHES_PER_STATEMENT
-from tests.unit.gossip.replication.builders import ReplicationHarness
-from tests.unit.storage.builders import (
+from gossipchat.chat.protocol.core.events import Reveal
+from gossipchat.chat.storage.branches import BATCHES_PER_STATEMENT
+from gossipchat.cluster.effects import BatchesArrived, Rename
+from gossipchat.cluster.log.batch import Batch, sign_batch
+from gossipchat.cluster.log.feed import Segment, branch_of
+from gossipchat.cluster.replication.events import Load, Loaded
+from tests.unit.chat.storage.builders import (
     ANN,
     BOB,
     DUE,
@@ -28,6 +27,7 @@ from tests.unit.storage.builders import (
     make_entry,
     persist_request_with,
 )
+from tests.unit.cluster.replication.builders import ReplicationHarness
 
 # An author and its clone share the first entry and then diverge:
 #

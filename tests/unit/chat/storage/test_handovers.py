@@ -1,10 +1,10 @@
 """Tests for finding the keys to share with a device, and erasing what it could read."""
 
-from gossipchat.chat.core.events import ErasePrivateData, FindUnsharedKeys
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.storage.private_data import MAX_ROWS_PER_STEP
-from gossipchat.team.person import OWNER
-from tests.unit.storage.builders import (
+from gossipchat.chat.protocol.core.events import ErasePrivateData, FindUnsharedKeys
+from gossipchat.chat.storage.private_data import MAX_ROWS_PER_STEP
+from gossipchat.chat.team.person import OWNER
+from tests.unit.chat.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,

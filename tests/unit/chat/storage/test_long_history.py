@@ -9,49 +9,49 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ, Reference
-from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.search_query import parse_query
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.storage.engine.database import SCHEMA, fetch_value, get_mark
-from gossipchat.storage.messages.amendments import read_message
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.protocol.core.shared_items import Following, ReadRange
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.engine.database import SCHEMA, fetch_value, get_mark
+from gossipchat.chat.storage.messages.amendments import read_message
+from gossipchat.chat.storage.messages.conversations import (
     last_arrival,
     summarize_conversations,
 )
-from gossipchat.storage.messages.lateness import Lateness
-from gossipchat.storage.messages.pages import (
+from gossipchat.chat.storage.messages.lateness import Lateness
+from gossipchat.chat.storage.messages.pages import (
     read_attachments,
     read_history,
     read_messages,
 )
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import Readable, Scope
-from gossipchat.storage.messages.search import search
-from gossipchat.storage.messages.threads import (
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import Readable, Scope
+from gossipchat.chat.storage.messages.search import search
+from gossipchat.chat.storage.messages.threads import (
     MAX_EXAMINED_THREADS,
     recent_threads,
     thread_key,
 )
-from gossipchat.storage.reading.read_sets import (
+from gossipchat.chat.storage.reading.read_sets import (
     BookmarkKey,
     add_ranges,
     forget_person,
     set_following,
 )
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.storage.reading.unread import (
     Survey,
     UnreadQuery,
     count_unread,
     recent_mentions,
     with_bookmark,
 )
-from gossipchat.team.person import PersonId
-from tests.unit.storage.builders import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.entry import Entry
+from tests.unit.chat.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,
@@ -64,9 +64,9 @@ from tests.unit.storage.builders import (
     open_storage,
     wait_until,
 )
-from tests.unit.storage.messages.builders import Sender
-from tests.unit.storage.reading.builders import IN_LOBBY, key_of
-from tests.unit.storage.reading.builders import count as count_and_remember
+from tests.unit.chat.storage.messages.builders import Sender
+from tests.unit.chat.storage.reading.builders import IN_LOBBY, key_of
+from tests.unit.chat.storage.reading.builders import count as count_and_remember
 
 pytestmark = pytest.mark.full
 

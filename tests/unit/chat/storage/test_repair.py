@@ -10,16 +10,12 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageCorruptError, StorageError
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.storage.engine.database import connect, get_mark
-from gossipchat.storage.log.local_feed import MARKER_SUFFIX
-from gossipchat.storage.messages.pages import read_history
-from gossipchat.storage.messages.rows import DAMAGED_TEXT
-from gossipchat.storage.people import read_people
-from gossipchat.storage.repair import (
+from gossipchat.chat.storage.engine.database import connect, get_mark
+from gossipchat.chat.storage.log.local_feed import MARKER_SUFFIX
+from gossipchat.chat.storage.messages.pages import read_history
+from gossipchat.chat.storage.messages.rows import DAMAGED_TEXT
+from gossipchat.chat.storage.people import read_people
+from gossipchat.chat.storage.repair import (
     Loss,
     move_aside,
     recovery_notice,
@@ -27,13 +23,17 @@ from gossipchat.storage.repair import (
     salvage_arrivals,
     write_arrivals,
 )
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG
-from gossipchat.storage.writing.maintenance import Indexer
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.storage.writing.transactions import Transactions
-from gossipchat.storage.writing.wal import WriteAheadLog
+from gossipchat.chat.storage.storage import MAX_IDLE_BACKLOG
+from gossipchat.chat.storage.writing.maintenance import Indexer
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.transactions import Transactions
+from gossipchat.chat.storage.writing.wal import WriteAheadLog
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.replication.events import CorruptionFound
 from tests.multinode.room_nodes import Node, sync
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     LOBBY,
     WALL,
     BlockingStorage,

@@ -6,19 +6,19 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.rules import Rules
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.replication.allowance import batch_cost
-from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.storage.config import MIN_MAX_BYTES, RetentionConfig
-from gossipchat.storage.engine.database import connect
-from gossipchat.storage.retention import MAX_DELETIONS_PER_STEP
-from gossipchat.storage.startup import resume_arrival_numbers
-from gossipchat.storage.writing.tables import LogTables
-from tests.unit.storage.builders import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.config import MIN_MAX_BYTES, RetentionConfig
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.retention import MAX_DELETIONS_PER_STEP
+from gossipchat.chat.storage.startup import resume_arrival_numbers
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.replication.allowance import batch_cost
+from gossipchat.cluster.replication.events import FloorRaised
+from tests.unit.chat.storage.builders import (
     BOB,
     WALL,
     BlockingStorage,

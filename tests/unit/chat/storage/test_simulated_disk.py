@@ -19,14 +19,14 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.chat.core.events import Persist, Reveal
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.protocol.core.events import Persist, Reveal
+from gossipchat.cluster.membership.events import (
     ForgetMember,
     PersistCounter,
     PersistMember,
 )
 from testbed.simulator.disk import SimulatedDisk
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     ANN,
     ANN_ID,
     BOB,
@@ -39,7 +39,7 @@ from tests.unit.storage.builders import (
     persist_request_with,
 )
 
-PROJECT_ROOT = Path(__file__).parents[3]
+PROJECT_ROOT = Path(__file__).parents[4]
 
 Step = Persist | PersistMember | ForgetMember | PersistCounter
 

@@ -9,23 +9,26 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import ConfigError
-from gossipchat.chat.core.encryption import Envelope, RoomKey
-from gossipchat.chat.core.events import Persist, records_in
-from gossipchat.chat.core.room_roster import RoomTerms
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.rules import Rules
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.config import MIN_MAX_BYTES, RetentionConfig
-from gossipchat.storage.engine.database import get_mark
-from gossipchat.storage.private_rooms.room_records import RoomRecords, read_room_records
-from gossipchat.team.person import OWNER, person_id
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
+from gossipchat.chat.protocol.core.events import Persist, records_in
+from gossipchat.chat.protocol.core.room_roster import RoomTerms
+from gossipchat.chat.storage.config import MIN_MAX_BYTES, RetentionConfig
+from gossipchat.chat.storage.engine.database import get_mark
+from gossipchat.chat.storage.private_rooms.room_records import (
+    RoomRecords,
+    read_room_records,
+)
+from gossipchat.chat.team.person import OWNER, person_id
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
 from testbed.sqlite_pages import without_unused_space
 from tests.room_statements import entry_of, sign_statement
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     ANN_ID,
     BOB,
     DUE,

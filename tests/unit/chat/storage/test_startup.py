@@ -12,24 +12,24 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import StorageError
 from gossipchat.base.types import MAX_SEQ, Address, NodeName
-from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.membership.events import (
-    ForgetMember,
-    PersistCounter,
-    PersistMember,
-)
-from gossipchat.gossip.membership.remembered import MAX_MEMBERS
-from gossipchat.storage.engine.database import (
+from gossipchat.chat.storage.engine.database import (
     SCHEMA_VERSION,
     check_sqlite_version,
     prepare,
 )
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.storage.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
 )
-from gossipchat.storage.writing.facts import trim_members
-from tests.unit.storage.builders import (
+from gossipchat.chat.storage.writing.facts import trim_members
+from gossipchat.cluster.log.feed import Feed, Segment
+from gossipchat.cluster.membership.events import (
+    ForgetMember,
+    PersistCounter,
+    PersistMember,
+)
+from gossipchat.cluster.membership.remembered import MAX_MEMBERS
+from tests.unit.chat.storage.builders import (
     ANN,
     BOB,
     WALL,

@@ -15,19 +15,25 @@ from msgspec.structs import replace
 from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.system.database_errors import to_storage_error
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, Revealed
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.storage.messages.amendments import read_message
-from gossipchat.storage.messages.conversations import summarize_conversations
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Storage
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.batch_writer import write_batches
-from gossipchat.storage.writing.tables import LogTables
-from gossipchat.storage.writing.wal import MAX_WAL_BYTES
+from gossipchat.chat.protocol.core.events import (
+    JudgeActions,
+    News,
+    Persist,
+    Persisted,
+    Revealed,
+)
+from gossipchat.chat.storage.messages.amendments import read_message
+from gossipchat.chat.storage.messages.conversations import summarize_conversations
+from gossipchat.chat.storage.storage import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Storage
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.batch_writer import write_batches
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.writing.wal import MAX_WAL_BYTES
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.feed import Segment
 from testbed.databases import memory_database
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     BOB,
     DUE,
     TIMEOUT,

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.gossip.kv.events import Marks, SaveRows
-from gossipchat.member.kv_file import KeyValueFile
-from gossipchat.storage.engine import database
-from gossipchat.storage.writing.wal import MAX_WAL_BYTES, WriteAheadLog
-from tests.unit.storage.builders import BlockingStorage
+from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.writing.wal import MAX_WAL_BYTES, WriteAheadLog
+from gossipchat.cluster.kv.events import Marks, SaveRows
+from gossipchat.cluster.member.kv_file import KeyValueFile
+from tests.unit.chat.storage.builders import BlockingStorage
 
 INSERT = "INSERT INTO rows VALUES (zeroblob(10000))"
 

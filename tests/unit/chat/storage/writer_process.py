@@ -1,7 +1,7 @@
 """
 A program for tests to run under strace. It persists one batch per line of input.
 
-Usage: python -m tests.unit.storage.writer_process PATH local|remote
+Usage: python -m tests.unit.chat.storage.writer_process PATH local|remote
 
 The program prints "open" when storage is ready. For each batch, it then prints either
 "stored" or "failed" followed by the error message.
@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from gossipchat.base.errors import StorageError
-from tests.unit.storage.builders import make_author, make_entry, open_storage
+from tests.unit.chat.storage.builders import make_author, make_entry, open_storage
 
 
 def main(path: str, origin: str) -> None:

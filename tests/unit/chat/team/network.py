@@ -9,17 +9,17 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip import effects
-from gossipchat.gossip.wire.frames import (
+from gossipchat.chat.team.roster.statements import RosterStatement
+from gossipchat.chat.team.sync import events
+from gossipchat.chat.team.sync.budgets import DEFAULT_LIMITS, StatementLimits
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster import effects
+from gossipchat.cluster.wire.frames import (
     LENGTH_BYTES,
     TeamFrame,
     decode_frame,
     encode_frame,
 )
-from gossipchat.team.roster.statements import RosterStatement
-from gossipchat.team.sync import events
-from gossipchat.team.sync.budgets import DEFAULT_LIMITS, StatementLimits
-from gossipchat.team.sync.machine import TeamMachine
 from testbed.team_builder import TeamBuilder
 
 MAX_STEPS = 100_000

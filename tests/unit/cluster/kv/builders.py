@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     LinkMade,
     Moment,
     SendOverLinks,
@@ -13,13 +13,13 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.kv import events
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.fetching import LoadReport, summarize
-from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.kv import events
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.fetching import LoadReport, summarize
+from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.wire.frames import (
     FOREVER,
     KeyValueFrame,
     Row,

@@ -3,18 +3,18 @@
 import pytest
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import LinkLost, LinkMade, StartTimer
-from gossipchat.gossip.kv.events import CopiesGivenUp, OpenRequest, SavedRows
-from gossipchat.gossip.kv.fetching import LoadReport
-from gossipchat.gossip.kv.loading import (
+from gossipchat.cluster.effects import LinkLost, LinkMade, StartTimer
+from gossipchat.cluster.kv.events import CopiesGivenUp, OpenRequest, SavedRows
+from gossipchat.cluster.kv.fetching import LoadReport
+from gossipchat.cluster.kv.loading import (
     LINKING_TIME,
     LOST_COPY_TIMEOUT,
     NEWS_TIME,
     LoadState,
     ObstacleKind,
 )
-from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.kv.neighbor import STALL_TIMEOUT
+from gossipchat.cluster.wire.frames import (
     MAX_COPIES,
     Rows,
     RowsKind,
@@ -23,7 +23,7 @@ from gossipchat.gossip.wire.frames import (
     Summary,
 )
 from testbed.member_list import ManualMemberList
-from tests.unit.gossip.kv.builders import (
+from tests.unit.cluster.kv.builders import (
     ALICE,
     BOB,
     LOCAL,

@@ -8,24 +8,24 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     CloseLink,
     LinkMade,
     RequestCompleted,
     RequestRejected,
     StartTimer,
 )
-from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.kv.delivery import MAX_MISSING_WRITES, STUCK_TIME, StuckCheck
-from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows, WriteRequest
-from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
-from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL, MAX_UNACKED_MEMORY
-from gossipchat.gossip.kv.rows import size_of
-from gossipchat.gossip.kv.saving import MAX_ROWS_PER_RETRY, RETRY_DELAY
-from gossipchat.gossip.kv.table import Table, bucket_of
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.wire.datagrams import LatestWrite
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.kv.config import KvConfig
+from gossipchat.cluster.kv.delivery import MAX_MISSING_WRITES, STUCK_TIME, StuckCheck
+from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows, WriteRequest
+from gossipchat.cluster.kv.machine import SUMMARY_INTERVAL
+from gossipchat.cluster.kv.outbox import FORWARDING_INTERVAL, MAX_UNACKED_MEMORY
+from gossipchat.cluster.kv.rows import size_of
+from gossipchat.cluster.kv.saving import MAX_ROWS_PER_RETRY, RETRY_DELAY
+from gossipchat.cluster.kv.table import Table, bucket_of
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.wire.datagrams import LatestWrite
+from gossipchat.cluster.wire.frames import (
     FOREVER,
     BucketRequest,
     Row,
@@ -35,7 +35,7 @@ from gossipchat.gossip.wire.frames import (
     RowsRequest,
     Summary,
 )
-from tests.unit.gossip.kv.builders import (
+from tests.unit.cluster.kv.builders import (
     ALICE,
     BOB,
     START_MS,

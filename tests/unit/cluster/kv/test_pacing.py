@@ -1,10 +1,10 @@
 """Test when local writes are sent, and which of them share a frame."""
 
-from gossipchat.gossip.effects import LinkMade, RequestCompleted, StartTimer
-from gossipchat.gossip.kv.events import FlushRequest
-from gossipchat.gossip.kv.pacing import WRITE_BURST, WRITE_INTERVAL
-from gossipchat.gossip.wire.frames import Rows, RowsAck
-from tests.unit.gossip.kv.builders import ALICE, BOB, START_MS, Member, pass_time, row
+from gossipchat.cluster.effects import LinkMade, RequestCompleted, StartTimer
+from gossipchat.cluster.kv.events import FlushRequest
+from gossipchat.cluster.kv.pacing import WRITE_BURST, WRITE_INTERVAL
+from gossipchat.cluster.wire.frames import Rows, RowsAck
+from tests.unit.cluster.kv.builders import ALICE, BOB, START_MS, Member, pass_time, row
 
 
 def put(member: Member, key: str) -> None:

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.gossip.kv.rows import check_write, merge
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.wire.frames import FOREVER, Row, Rows, read_array
-from tests.unit.gossip.kv.builders import row
+from gossipchat.cluster.kv.rows import check_write, merge
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.wire.frames import FOREVER, Row, Rows, read_array
+from tests.unit.cluster.kv.builders import row
 
 
 @st.composite

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.owners import follow_runs
-from gossipchat.gossip.kv.rows import merge
-from gossipchat.gossip.kv.table import Table
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import RUN_TAG, run_tag
-from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.cluster.kv.owners import follow_runs
+from gossipchat.cluster.kv.rows import merge
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import RUN_TAG, run_tag
+from gossipchat.cluster.wire.frames import FOREVER, Row
 from testbed.member_list import ManualMemberList, listed
-from tests.unit.gossip.kv.builders import START_MS, row
+from tests.unit.cluster.kv.builders import START_MS, row
 
 texts = st.text("a/\0\U0010ffff", max_size=3)
 

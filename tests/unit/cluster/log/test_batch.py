@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId
-from gossipchat.gossip.log.batch import (
+from gossipchat.cluster.log.batch import (
     MAX_BATCH_ENTRIES,
     Batch,
     is_valid_signature,
@@ -21,8 +21,8 @@ from gossipchat.gossip.log.batch import (
     verify_batch,
     verify_chained,
 )
-from gossipchat.gossip.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_WALL_MS, Entry
-from gossipchat.gossip.log.feed import Author
+from gossipchat.cluster.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_WALL_MS, Entry
+from gossipchat.cluster.log.feed import Author
 
 PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 FEED = Author(PRIVATE_KEY, epoch=0xFEDCBA9876543210).feed

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.gossip.log.clock import (
+from gossipchat.cluster.log.clock import (
     COUNTER_BITS,
     MAX_PLAUSIBLE_WALL_MS,
     MAX_TIME_ERROR_MS,
@@ -12,7 +12,7 @@ from gossipchat.gossip.log.clock import (
     OrderClock,
     displayed_time,
 )
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 
 NOW_MS = 1_790_000_000_000
 DAY_MS = 86_400_000

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import EntryId
-from gossipchat.gossip.log.batch import MAX_BATCH_BYTES, Batch, verify_batch
-from gossipchat.gossip.log.entry import MAX_ENTRY_BYTES, Entry, content_hash, lock_of
-from gossipchat.gossip.log.feed import Author, derive_deletion_key
+from gossipchat.cluster.log.batch import MAX_BATCH_BYTES, Batch, verify_batch
+from gossipchat.cluster.log.entry import MAX_ENTRY_BYTES, Entry, content_hash, lock_of
+from gossipchat.cluster.log.feed import Author, derive_deletion_key
 
 PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 KEY = b"k" * 16

@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import UsageError
-from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.gossip.log.entry import GENESIS, Entry
-from gossipchat.gossip.log.feed import Feed, Segment
-from tests.unit.gossip.replication.builders import FEED, author, next_batch
+from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.cluster.log.entry import GENESIS, Entry
+from gossipchat.cluster.log.feed import Feed, Segment
+from tests.unit.cluster.replication.builders import FEED, author, next_batch
 
 
 def feed_with(*batches: Batch) -> Feed:

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.gossip.log.ranges import Ranges, span
+from gossipchat.cluster.log.ranges import Ranges, span
 
 numbers = st.integers(1, 20)
 

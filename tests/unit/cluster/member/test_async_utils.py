@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.member.async_utils import Signal, Watchers
-from tests.unit.node.builders import logging_failures
+from gossipchat.cluster.member.async_utils import Signal, Watchers
+from tests.unit.chat.node.builders import logging_failures
 
 
 def test_watchers_are_notified_until_they_unsubscribe_even_if_one_raises() -> None:

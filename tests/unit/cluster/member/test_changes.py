@@ -3,13 +3,13 @@
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.member.changes import (
+from gossipchat.cluster.member.changes import (
     Change,
     ChangeKind,
     ChangeTracker,
     MemberReaped,
 )
+from gossipchat.cluster.membership.events import Member, Status
 
 FIRST = Member(
     name=NodeName("web"),

@@ -12,15 +12,8 @@ from twisted.internet.task import Clock, deferLater
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.events import (
-    ForgetMember,
-    KeyTask,
-    PersistCounter,
-    PersistMember,
-)
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED, MAX_MEMBERS
-from gossipchat.gossip.wire.keyring import KeyRing, format_key, format_keyring_file
-from gossipchat.member.data_dir import (
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.cluster.member.data_dir import (
     WRITE_DELAY,
     KeyringManager,
     MemberFile,
@@ -28,11 +21,18 @@ from gossipchat.member.data_dir import (
     read_identity,
     read_keyring,
 )
-from gossipchat.member.state_files import replace_file
-from gossipchat.storage.storage import Storage
+from gossipchat.cluster.member.state_files import replace_file
+from gossipchat.cluster.membership.events import (
+    ForgetMember,
+    KeyTask,
+    PersistCounter,
+    PersistMember,
+)
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED, MAX_MEMBERS
+from gossipchat.cluster.wire.keyring import KeyRing, format_key, format_keyring_file
 from testbed.inline import inline_files
 from tests.privileges import requires_other_users
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 OLD_KEY = bytes(16)
 NEW_KEY = bytes(range(16))

@@ -9,11 +9,12 @@ from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.chat.core.events import Persisted, Reveal, SendRequest
 from gossipchat.chat.files import events as files
 from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import (
+from gossipchat.chat.node.services.durable_log.chat_effects import ChatEffects
+from gossipchat.chat.protocol.core.events import Persisted, Reveal, SendRequest
+from gossipchat.cluster.effects import (
     Count,
     HandlingFailed,
     Notify,
@@ -23,30 +24,29 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.driver import (
+    SETTLE_TIMEOUT,
+    STOPPING,
+    Driver,
+    use_monotonic_clock,
+)
+from gossipchat.cluster.member.transfers import perform_transfer_effects
+from gossipchat.cluster.membership.events import (
     QueryReply,
     QueryReplyReceived,
     ReachabilityRequest,
     SendPacket,
 )
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.replication.events import (
     Drained,
     FrameReceived,
     FramesReceived,
     LinkEnded,
     SendFrames,
 )
-from gossipchat.gossip.transfers import events as transfers
-from gossipchat.member.driver import (
-    SETTLE_TIMEOUT,
-    STOPPING,
-    Driver,
-    use_monotonic_clock,
-)
-from gossipchat.member.transfers import perform_transfer_effects
-from gossipchat.node.services.durable_log.chat_effects import ChatEffects
-from tests.unit.node.builders import logging_failures, outcome
-from tests.unit.storage.builders import ANN_ID, LOBBY
+from gossipchat.cluster.transfers import events as transfers
+from tests.unit.chat.node.builders import logging_failures, outcome
+from tests.unit.chat.storage.builders import ANN_ID, LOBBY
 
 GOOD_FRAME: Any = "good frame"
 BAD_FRAME: Any = "bad frame"

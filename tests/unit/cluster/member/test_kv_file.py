@@ -9,10 +9,10 @@ import pytest
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.platforms import IS_WINDOWS
-from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
-from gossipchat.gossip.wire.frames import Row
-from gossipchat.member.kv_file import KeyValueFile
-from tests.unit.gossip.kv.builders import row
+from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows
+from gossipchat.cluster.member.kv_file import KeyValueFile
+from gossipchat.cluster.wire.frames import Row
+from tests.unit.cluster.kv.builders import row
 
 PAGE = 4096
 ROWS = tuple(row(f"key{number}", b"value%3d" % number * 20) for number in range(200))

@@ -4,16 +4,16 @@ from collections.abc import Callable
 
 from twisted.internet.task import Clock
 
-from gossipchat.gossip.kv.indexes import MAX_KEYS_PER_STEP
-from gossipchat.gossip.kv.table import Table
-from gossipchat.member.kv_watch import (
+from gossipchat.cluster.kv.indexes import MAX_KEYS_PER_STEP
+from gossipchat.cluster.kv.table import Table
+from gossipchat.cluster.member.kv_watch import (
     MAX_PASSING_KEYS,
     PAGE_SIZE,
     KeyChange,
     KeyWatch,
     PrefixWatchers,
 )
-from tests.unit.gossip.kv.builders import row
+from tests.unit.cluster.kv.builders import row
 
 
 class Reader:

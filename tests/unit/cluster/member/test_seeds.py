@@ -11,15 +11,19 @@ from twisted.logger import capturedLogs, formatEvent
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import SEED_UNAVAILABLE
-from gossipchat.gossip.wire.memberlist import BUSY
-from gossipchat.member.join_schedule import (
+from gossipchat.cluster.member.join_schedule import (
     MAX_RETRY_DELAY,
     MAX_RETRY_DELAY_WHEN_ALONE,
     MIN_RETRY_DELAY,
     REMEMBERED_PER_ATTEMPT,
 )
-from gossipchat.member.seeds import ADDRESS_CHECK_INTERVAL, AdvertisedAddress, Seeds
-from tests.unit.node.builders import outcome
+from gossipchat.cluster.member.seeds import (
+    ADDRESS_CHECK_INTERVAL,
+    AdvertisedAddress,
+    Seeds,
+)
+from gossipchat.cluster.wire.memberlist import BUSY
+from tests.unit.chat.node.builders import outcome
 
 A = Address("127.0.0.1", 1)
 B = Address("127.0.0.1", 2)

@@ -19,8 +19,8 @@ from gossipchat.base.system.data_files import (
     DataFile,
     IfDamaged,
 )
-from gossipchat.member.state_files import RETRY_DELAY, StateFiles, read_file
-from tests.unit.node.builders import outcome
+from gossipchat.cluster.member.state_files import RETRY_DELAY, StateFiles, read_file
+from tests.unit.chat.node.builders import outcome
 
 
 class SlowDisk:

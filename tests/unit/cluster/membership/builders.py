@@ -9,7 +9,8 @@ from typing import Any, Self, TypeVar, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import (
     Count,
     HandlingFailed,
     LinkMade,
@@ -21,30 +22,34 @@ from gossipchat.gossip.effects import (
     TimerFired,
     WarningRaised,
 )
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import DAY, MembershipConfig
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.state import GUARD_SEQ_NO
-from gossipchat.gossip.membership.events import OpenStream, Status
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.frames import ClaimKind, Claims, MembershipFrame, ShortClaim
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import DAY, MembershipConfig
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.core.state import GUARD_SEQ_NO
+from gossipchat.cluster.membership.events import OpenStream, Status
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.frames import (
+    ClaimKind,
+    Claims,
+    MembershipFrame,
+    ShortClaim,
+)
+from gossipchat.cluster.wire.memberlist import (
     Alive,
     NodeState,
     PushPull,
     UserMessage,
     Vsn,
 )
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.wire.serf import (
     SerfMessage,
     decode_serf,
     encode_serf,
     encode_tags,
 )
-from gossipchat.team.roster.evaluation import TeamRoster
 
 LAN_CONFIG = MembershipConfig()
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import Status
-from tests.unit.gossip.membership.builders import BOB, Harness, dead
+from gossipchat.cluster.membership.events import Status
+from tests.unit.cluster.membership.builders import BOB, Harness, dead
 
 NIGHT = 8 * 3600
 

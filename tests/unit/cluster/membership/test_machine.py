@@ -4,21 +4,21 @@ import pytest
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LeaveRequest, Stalled, Started, TimerFired
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.workload import Cooldowns
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import LeaveRequest, Stalled, Started, TimerFired
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.core.workload import Cooldowns
+from gossipchat.cluster.membership.events import (
     PersistCounter,
     SendPacket,
     Status,
     StreamFailed,
 )
-from gossipchat.gossip.wire.memberlist import Alive, Ping, PushPull
-from gossipchat.gossip.wire.serf import JoinIntent
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, ME, Harness, dead, suspect
+from gossipchat.cluster.wire.memberlist import Alive, Ping, PushPull
+from gossipchat.cluster.wire.serf import JoinIntent
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, ME, Harness, dead, suspect
 
 
 @pytest.mark.parametrize(

@@ -4,11 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
-from gossipchat.gossip.membership.member_list import MembersChanged
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.membership.events import Member, MemberForgotten, Status
+from gossipchat.cluster.membership.member_list import MembersChanged
 from testbed.member_list import ManualMemberList, listed
-from tests.unit.gossip.membership.builders import Harness, alive, dead
+from tests.unit.cluster.membership.builders import Harness, alive, dead
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
 BEN = listed("ben", BENS_KEY)

@@ -2,17 +2,17 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import IdentityChecked, Status
-from gossipchat.gossip.wire.memberlist import Alive, Ping, Suspect, UserMessage
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.membership.events import IdentityChecked, Status
+from gossipchat.cluster.wire.memberlist import Alive, Ping, Suspect, UserMessage
+from gossipchat.cluster.wire.serf import (
     JoinIntent,
     LeaveIntent,
     SerfState,
     encode_serf,
     encode_tags,
 )
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, ME, Harness, alive, dead
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, ME, Harness, alive, dead
 
 LEAVE = LeaveIntent(ltime=5, node=BOB)
 BOB_HAS_LEFT = encode_serf(SerfState(6, status_ltimes={BOB: 5}, left_members=(BOB,)))

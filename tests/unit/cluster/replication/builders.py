@@ -8,19 +8,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     DeviceRoster,
     Started,
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author, Feed
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author, Feed
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import (
     Drained,
     Effect,
     Event,
@@ -28,8 +28,8 @@ from gossipchat.gossip.replication.events import (
     LinkOpened,
     SendFrames,
 )
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.frames import (
     Batches,
     Digest,
     FeedRanges,

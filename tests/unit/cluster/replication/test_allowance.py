@@ -6,10 +6,10 @@ import pytest
 
 from gossipchat.base.memory import MIB
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import BatchesNotPersisted
-from gossipchat.gossip.log.feed import Author, Feed
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.allowance import (
+from gossipchat.cluster.effects import BatchesNotPersisted
+from gossipchat.cluster.log.feed import Author, Feed
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.allowance import (
     FEED_COST,
     TEN_YEARS,
     Allowances,
@@ -17,14 +17,14 @@ from gossipchat.gossip.replication.allowance import (
     RefusedAuthor,
     batch_cost,
 )
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import UptimeCounted
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import FeedRanges, Have, Want
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import UptimeCounted
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.frames import FeedRanges, Have, Want
 from testbed.member_list import ManualMemberList
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     LOCAL_KEY,
     ReplicationHarness,
     author,

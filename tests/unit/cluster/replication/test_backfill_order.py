@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import BatchesArrived, BatchesPersisted
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication.events import Load, Loaded, SendFrames
-from gossipchat.gossip.wire.frames import Digest
-from tests.unit.gossip.replication.builders import ReplicationHarness, author
+from gossipchat.cluster.effects import BatchesArrived, BatchesPersisted
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Feed, Segment
+from gossipchat.cluster.replication.events import Load, Loaded, SendFrames
+from gossipchat.cluster.wire.frames import Digest
+from tests.unit.cluster.replication.builders import ReplicationHarness, author
 
 DAY = 1000
 TODAY = 100 * DAY

@@ -1,11 +1,11 @@
 """Tests for the questions with which a node finds out whether it has caught up."""
 
-from gossipchat.gossip.effects import BatchesPersisted, Publish
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.events import CompareLogs, DialFailed, LinkEnded
-from gossipchat.gossip.replication.state import INTERRUPTED_OFFER_LIFETIME
-from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import BatchesPersisted, Publish
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.events import CompareLogs, DialFailed, LinkEnded
+from gossipchat.cluster.replication.state import INTERRUPTED_OFFER_LIFETIME
+from gossipchat.cluster.wire.frames import Digest, FeedRanges, Have
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     have,

@@ -16,30 +16,30 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import EntryId
-from gossipchat.gossip.effects import BatchesArrived, BatchesPersisted, Rename
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.replication.events import Event, Load, Loaded, SendFrames
-from gossipchat.gossip.wire.frames import Frame, decode_frame, encode_frame
-from gossipchat.storage.messages.pages import read_messages
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.startup import read_state
-from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.storage.messages.pages import read_messages
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.startup import read_state
+from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.effects import BatchesArrived, BatchesPersisted, Rename
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.replication.events import Event, Load, Loaded, SendFrames
+from gossipchat.cluster.wire.frames import Frame, decode_frame, encode_frame
 from testbed.databases import memory_database
-from tests.unit.gossip.replication.builders import (
-    FEED,
-    ReplicationHarness,
-    author,
-    batches_frame,
-    key,
-)
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     WALL,
     corrupt_batches,
     expire_at,
     make_entry,
     persist_request,
+)
+from tests.unit.cluster.replication.builders import (
+    FEED,
+    ReplicationHarness,
+    author,
+    batches_frame,
+    key,
 )
 
 SEEDS = range(20)

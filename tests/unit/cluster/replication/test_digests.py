@@ -7,14 +7,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.effects import TimerFired
-from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication.digests import FULL_REPORT_INTERVAL, MISMATCH_RETRIES
-from gossipchat.gossip.replication.events import CompareLogs, LinkOpened
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import Digest, Frame, Have, Want, encode_frame
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import TimerFired
+from gossipchat.cluster.log.clock import COUNTER_BITS
+from gossipchat.cluster.log.feed import Feed, Segment
+from gossipchat.cluster.replication.digests import (
+    FULL_REPORT_INTERVAL,
+    MISMATCH_RETRIES,
+)
+from gossipchat.cluster.replication.events import CompareLogs, LinkOpened
+from gossipchat.cluster.replication.state import TimerKey
+from gossipchat.cluster.wire.frames import Digest, Frame, Have, Want, encode_frame
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     feed_of,
     key,

@@ -4,12 +4,12 @@ from hashlib import sha256
 
 import pytest
 
-from gossipchat.gossip.effects import BatchesArrived, BatchesPersisted, Notify
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry, lock_of
-from gossipchat.gossip.replication.events import BatchesErased, EndLink, Load, Loaded
-from gossipchat.gossip.wire.frames import Batches
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import BatchesArrived, BatchesPersisted, Notify
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry, lock_of
+from gossipchat.cluster.replication.events import BatchesErased, EndLink, Load, Loaded
+from gossipchat.cluster.wire.frames import Batches
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

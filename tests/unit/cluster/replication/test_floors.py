@@ -1,14 +1,14 @@
 """Tests for the floors that a node learns from its neighbors and passes on."""
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, FloorLearned
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.replication.events import LinkEnded, LinkOpened
-from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS
-from gossipchat.gossip.replication.machine import DIGEST_INTERVAL
-from gossipchat.gossip.replication.state import INTERRUPTED_OFFER_LIFETIME
-from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have, Lack, Want
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import MAX_LEARNED_FLOORS, FloorLearned
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.replication.events import LinkEnded, LinkOpened
+from gossipchat.cluster.replication.inventory import MAX_EMPTIED_FEEDS
+from gossipchat.cluster.replication.machine import DIGEST_INTERVAL
+from gossipchat.cluster.replication.state import INTERRUPTED_OFFER_LIFETIME
+from gossipchat.cluster.wire.frames import Digest, FeedRanges, Have, Lack, Want
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

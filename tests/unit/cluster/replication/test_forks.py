@@ -7,7 +7,7 @@ from itertools import chain, permutations
 import pytest
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
@@ -16,16 +16,16 @@ from gossipchat.gossip.effects import (
     Publish,
     Rename,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import (
     MAX_BRANCHES,
     Feed,
     Segment,
     branch_of,
     provisional_branch_of,
 )
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.events import (
     CorruptionFound,
     FloorRaised,
     FrameReceived,
@@ -33,14 +33,14 @@ from gossipchat.gossip.replication.events import (
     Load,
     Loaded,
 )
-from gossipchat.gossip.replication.intake import (
+from gossipchat.cluster.replication.intake import (
     COMPARE_DELAY,
     MAX_COMPARISONS_PER_EVENT,
     MAX_WAITING_BATCHES,
 )
-from gossipchat.gossip.replication.pull import WANT_TIMEOUT
-from gossipchat.gossip.wire.frames import Batches, FeedRanges, Frame, Have, Want
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.replication.pull import WANT_TIMEOUT
+from gossipchat.cluster.wire.frames import Batches, FeedRanges, Frame, Have, Want
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

@@ -2,16 +2,16 @@
 
 import pytest
 
-from gossipchat.gossip.effects import BatchesPersisted
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication.events import DialFailed, FloorRaised, LinkFault
-from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
-from gossipchat.gossip.replication.health.answering import EXPIRY_DELAY
-from gossipchat.gossip.replication.health.monitor import CHECKS_PER_ROUND
-from gossipchat.gossip.replication.health.timing import MAX_SILENCE
-from gossipchat.gossip.replication.machine import ETHERNET_MTU
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.effects import BatchesPersisted
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Feed, Segment
+from gossipchat.cluster.replication.events import DialFailed, FloorRaised, LinkFault
+from gossipchat.cluster.replication.health import CHECK_INTERVAL, WARNING_DELAY
+from gossipchat.cluster.replication.health.answering import EXPIRY_DELAY
+from gossipchat.cluster.replication.health.monitor import CHECKS_PER_ROUND
+from gossipchat.cluster.replication.health.timing import MAX_SILENCE
+from gossipchat.cluster.replication.machine import ETHERNET_MTU
+from gossipchat.cluster.wire.datagrams import (
     MAX_OFFERED_RANGES,
     DatagramMessage,
     DeliveryAnswer,
@@ -19,9 +19,9 @@ from gossipchat.gossip.wire.datagrams import (
     SendDatagram,
     SendIndirectly,
 )
-from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
+from gossipchat.cluster.wire.frames import FeedRanges, Have, Lack, Want
 from tests.line_counts import count_lines
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     author,
     key,

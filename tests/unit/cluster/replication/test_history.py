@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import FloorLearned, HistoryFound
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.history import ASKING_TIME
-from gossipchat.gossip.wire.frames import FeedRanges, Have
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import FloorLearned, HistoryFound
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.history import ASKING_TIME
+from gossipchat.cluster.wire.frames import FeedRanges, Have
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     feed_of,

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import Publish
-from gossipchat.gossip.replication.events import JoinReported, LinkOpened
-from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import Publish
+from gossipchat.cluster.replication.events import JoinReported, LinkOpened
+from gossipchat.cluster.wire.frames import Digest, FeedRanges, Have
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     key,

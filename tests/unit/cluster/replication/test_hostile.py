@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from gossipchat.base.types import MAX_SEQ
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
@@ -17,12 +17,12 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.replication.config import FEEDS_PER_FRAME
-from gossipchat.gossip.replication.events import Event, Load, SendFrames
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.replication.config import FEEDS_PER_FRAME
+from gossipchat.cluster.replication.events import Event, Load, SendFrames
+from gossipchat.cluster.wire.frames import (
     Batches,
     Digest,
     FeedRanges,
@@ -34,7 +34,7 @@ from gossipchat.gossip.wire.frames import (
     Want,
     encode_frame,
 )
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     author,
     feed_of,

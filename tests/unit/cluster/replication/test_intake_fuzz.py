@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesPersisted,
     Count,
@@ -25,23 +25,23 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import (
     REGISTER_ENTRIES,
     REGISTERS,
     Author,
     Feed,
     Segment,
 )
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import Effect, Event, ForkSeen, Load, Loaded
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import encode_frame
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import Effect, Event, ForkSeen, Load, Loaded
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.replication.state import TimerKey
+from gossipchat.cluster.wire.frames import encode_frame
 from testbed.member_list import ManualMemberList
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     FEED,
     LOCAL_KEY,
     author,

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesNotPersisted,
     BatchesPersisted,
     Count,
@@ -18,21 +18,21 @@ from gossipchat.gossip.effects import (
     Notify,
     Rename,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import (
     MAX_BRANCHES,
     MAX_SEGMENTS,
     Feed,
     Segment,
     branch_of,
 )
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import FloorRaised, ForkSeen, Load, Loaded
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have, Lack
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import FloorRaised, ForkSeen, Load, Loaded
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire.frames import Digest, FeedRanges, Have, Lack
 from testbed.member_list import ManualMemberList
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

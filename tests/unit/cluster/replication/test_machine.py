@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import Any, cast
 
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     BatchesPersisted,
@@ -15,11 +15,11 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.replication.events import EndLink, FrameReceived, Load, Loaded
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.feed import Feed, Segment
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.replication.events import EndLink, FrameReceived, Load, Loaded
+from gossipchat.cluster.replication.state import TimerKey
+from gossipchat.cluster.wire.frames import (
     Batches,
     Close,
     Frame,
@@ -27,7 +27,7 @@ from gossipchat.gossip.wire.frames import (
     Prune,
     UnknownFrame,
 )
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     arrived_live,

@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
-from gossipchat.gossip.log.feed import REGISTERS, Feed, Segment
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.gossip.membership.events import MemberForgotten
-from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
-from gossipchat.gossip.replication.events import EndLink
-from gossipchat.gossip.replication.history import MAX_RECENT_EVENTS
-from gossipchat.gossip.replication.outbox import MAX_DETAILED_FEEDS
-from gossipchat.gossip.replication.pull import next_haves
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.feed import REGISTERS, Feed, Segment
+from gossipchat.cluster.log.ranges import Ranges, span
+from gossipchat.cluster.membership.events import MemberForgotten
+from gossipchat.cluster.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
+from gossipchat.cluster.replication.events import EndLink
+from gossipchat.cluster.replication.history import MAX_RECENT_EVENTS
+from gossipchat.cluster.replication.outbox import MAX_DETAILED_FEEDS
+from gossipchat.cluster.replication.pull import next_haves
+from gossipchat.cluster.wire.frames import (
     MAX_FEEDS_PER_FRAME,
     MAX_RANGES,
     Digest,
@@ -26,7 +26,7 @@ from gossipchat.gossip.wire.frames import (
     Prune,
     Want,
 )
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     author,
     batches_frame,

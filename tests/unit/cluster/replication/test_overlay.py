@@ -7,7 +7,7 @@ Members are identified by the numbers of their keys. The local node is number 10
 import pytest
 
 from gossipchat.base.types import AuthorKey, relayed_address
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     CloseLink,
     Count,
     KeepLinks,
@@ -18,8 +18,8 @@ from gossipchat.gossip.effects import (
     Stalled,
     WantLink,
 )
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import (
     Dial,
     DialFailed,
     Drained,
@@ -29,18 +29,18 @@ from gossipchat.gossip.replication.events import (
     LinkOpened,
     LinkSilent,
 )
-from gossipchat.gossip.replication.overlay import (
+from gossipchat.cluster.replication.overlay import (
     MAX_DIAL_BACKS,
     REPLACEMENT_DELAY,
 )
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.wire.datagrams import (
     Datagram,
     DatagramMessage,
     DialBack,
     SendDatagram,
 )
-from gossipchat.gossip.wire.frames import Claims, RosterStatements
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.wire.frames import Claims, RosterStatements
+from tests.unit.cluster.replication.builders import (
     LOCAL_KEY,
     MEMBER_ADDRESS,
     ReplicationHarness,

@@ -2,9 +2,9 @@
 
 from msgspec.structs import astuple
 
-from gossipchat.gossip.replication.events import LinkEnded
-from gossipchat.gossip.replication.progress import STALL_TIMEOUT
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.replication.events import LinkEnded
+from gossipchat.cluster.replication.progress import STALL_TIMEOUT
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     have,
     make_batches,

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BackfillRequest,
     BatchesNotPersisted,
     BatchesPersisted,
@@ -13,14 +13,14 @@ from gossipchat.gossip.effects import (
     Stalled,
     TimerFired,
 )
-from gossipchat.gossip.log.batch import footprint_of
-from gossipchat.gossip.log.feed import Segment, branch_of
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import CorruptionFound, LinkEnded
-from gossipchat.gossip.replication.pull import FIRST_OFFER_DELAY, MAX_LINKS_PER_FEED
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.log.batch import footprint_of
+from gossipchat.cluster.log.feed import Segment, branch_of
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import CorruptionFound, LinkEnded
+from gossipchat.cluster.replication.pull import FIRST_OFFER_DELAY, MAX_LINKS_PER_FEED
+from gossipchat.cluster.replication.state import TimerKey
+from gossipchat.cluster.wire.frames import FeedRanges, Have, Lack, Want
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

@@ -2,17 +2,17 @@
 
 import pytest
 
-from gossipchat.gossip.effects import RoundTrip, Stalled, StartTimer, TimerFired
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import LinkEnded, LinkOpened
-from gossipchat.gossip.replication.push import (
+from gossipchat.cluster.effects import RoundTrip, Stalled, StartTimer, TimerFired
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import LinkEnded, LinkOpened
+from gossipchat.cluster.replication.push import (
     GRAFT_HOPS,
     HOP_DELAY,
     MAX_NEW_FEED_INTERVAL,
 )
-from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import Frame, Graft, Have, Prune, Want
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.replication.state import TimerKey
+from gossipchat.cluster.wire.frames import Frame, Graft, Have, Prune, Want
+from tests.unit.cluster.replication.builders import (
     FEED,
     ReplicationHarness,
     author,

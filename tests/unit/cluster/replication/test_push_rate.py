@@ -4,14 +4,14 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.token_bucket import MAX_SLOWDOWN, TokenBucket
-from gossipchat.gossip.effects import LeaveRequest, Publish
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import BROADCAST_KIND, Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.replication.events import EndLink, SendFrames
-from gossipchat.gossip.replication.push_rate import PushPacer
-from gossipchat.gossip.wire.frames import Digest
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import LeaveRequest, Publish
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import BROADCAST_KIND, Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.replication.events import EndLink, SendFrames
+from gossipchat.cluster.replication.push_rate import PushPacer
+from gossipchat.cluster.wire.frames import Digest
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     batches_frame,
     have,

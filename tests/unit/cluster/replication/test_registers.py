@@ -4,16 +4,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesNotPersisted,
     RegisterChanged,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.replication.inventory import register_size
-from gossipchat.gossip.wire.frames import Digest, Want
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import REGISTERS
+from gossipchat.cluster.replication.inventory import register_size
+from gossipchat.cluster.wire.frames import Digest, Want
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     author,
     batches_frame,

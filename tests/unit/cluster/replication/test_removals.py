@@ -3,22 +3,22 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     BatchesArrived,
     BatchesPersisted,
     Count,
     ValidEntriesChanged,
 )
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.feed import Author, Feed, Segment
-from gossipchat.gossip.replication.events import CorruptionFound, Load, Loaded
-from gossipchat.gossip.replication.removals import (
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.feed import Author, Feed, Segment
+from gossipchat.cluster.replication.events import CorruptionFound, Load, Loaded
+from gossipchat.cluster.replication.removals import (
     FOR_TRACING,
     MAX_FAILED_LOADS,
     TRACE_DELAY,
 )
 from testbed.team_builder import TeamBuilder
-from tests.unit.gossip.replication.builders import ReplicationHarness, next_batch
+from tests.unit.cluster.replication.builders import ReplicationHarness, next_batch
 
 TEAM = TeamBuilder.of("anna", "bert")
 BERT = Author(TEAM.identities["bert"], 1)

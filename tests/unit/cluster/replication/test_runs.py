@@ -2,12 +2,12 @@
 
 import pytest
 
-from gossipchat.gossip.effects import BatchesArrived, BatchesPersisted, Count
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES, Batch
-from gossipchat.gossip.log.feed import Author, Segment
-from gossipchat.gossip.replication.events import CorruptionFound, EndLink
-from gossipchat.gossip.wire.frames import Batches
-from tests.unit.gossip.replication.builders import (
+from gossipchat.cluster.effects import BatchesArrived, BatchesPersisted, Count
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES, Batch
+from gossipchat.cluster.log.feed import Author, Segment
+from gossipchat.cluster.replication.events import CorruptionFound, EndLink
+from gossipchat.cluster.wire.frames import Batches
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     arrived_live,
     author,

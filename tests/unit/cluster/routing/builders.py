@@ -8,14 +8,14 @@ from random import Random
 from typing import Any, Self, TypeVar
 
 from gossipchat.base.types import Address, AuthorKey, NodeName, relayed_address
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     CloseLink,
     LinkMade,
     Started,
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Member,
     OpenStream,
     SendPacket,
@@ -23,15 +23,15 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     StreamResponseReceived,
 )
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND, ROUTE_TAG
-from gossipchat.gossip.replication.events import Dial, EndLink, LinkEnded, LinkOpened
-from gossipchat.gossip.routing.directory import (
+from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND, ROUTE_TAG
+from gossipchat.cluster.replication.events import Dial, EndLink, LinkEnded, LinkOpened
+from gossipchat.cluster.routing.directory import (
     RouteTag,
     address_hash,
     relay_id,
     site_of,
 )
-from gossipchat.gossip.routing.events import (
+from gossipchat.cluster.routing.events import (
     Effect,
     Event,
     PassUp,
@@ -39,16 +39,16 @@ from gossipchat.gossip.routing.events import (
     RoutingFrameReceived,
     SendIfRoom,
 )
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.routing.reachability import RELAYED_COUNTER, SITE_COUNTER
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.reachability import RELAYED_COUNTER, SITE_COUNTER
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     ReachabilityReply,
     encode_datagram,
 )
-from gossipchat.gossip.wire.frames import Keepalive, Routed, RoutingFrame
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Ping
+from gossipchat.cluster.wire.frames import Keepalive, Routed, RoutingFrame
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Ping
 from testbed.member_list import ManualMemberList
 
 T = TypeVar("T")

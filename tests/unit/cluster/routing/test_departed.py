@@ -3,8 +3,8 @@
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.effects import LeaveRequest, Notify
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import LeaveRequest, Notify
+from gossipchat.cluster.membership.events import (
     AddressChanged,
     JoinClusterRequest,
     JoinFailed,
@@ -13,9 +13,9 @@ from gossipchat.gossip.membership.events import (
     Status,
     StreamResponseReceived,
 )
-from gossipchat.gossip.routing.events import Reachable
-from gossipchat.gossip.wire.memberlist import Ack, Err, Message, Ping
-from tests.unit.gossip.routing.builders import RoutingHarness, reachable, serf_agent
+from gossipchat.cluster.routing.events import Reachable
+from gossipchat.cluster.wire.memberlist import Ack, Err, Message, Ping
+from tests.unit.cluster.routing.builders import RoutingHarness, reachable, serf_agent
 
 DEPARTED = reachable("server", Status.LEFT)
 

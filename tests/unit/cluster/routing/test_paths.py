@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Count
+from gossipchat.cluster.membership.events import (
     AddressChanged,
     CheckIdentity,
     IdentityChecked,
@@ -18,19 +18,19 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     SyncRequest,
 )
-from gossipchat.gossip.replication.events import LinkEnded, LinkSilent
-from gossipchat.gossip.routing.directory import address_hash
-from gossipchat.gossip.routing.events import Reachable, Route, RouteKind, SendIfRoom
-from gossipchat.gossip.routing.paths import CHECK_LIFETIME
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.replication.events import LinkEnded, LinkSilent
+from gossipchat.cluster.routing.directory import address_hash
+from gossipchat.cluster.routing.events import Reachable, Route, RouteKind, SendIfRoom
+from gossipchat.cluster.routing.paths import CHECK_LIFETIME
+from gossipchat.cluster.routing.transfers import TransferRoutes
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     DeliveryAnswer,
     DeliveryQuestion,
     SendIndirectly,
 )
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.wire.frames import (
     MAX_ROUTED_BYTES,
     AddressQuery,
     LinkQuery,
@@ -39,9 +39,9 @@ from gossipchat.gossip.wire.frames import (
     StartPushPull,
     encode_frame,
 )
-from gossipchat.gossip.wire.memberlist import Ack, Ping, PushPull, UserMessage
-from gossipchat.gossip.wire.packets import PACKET_BYTES
-from tests.unit.gossip.routing.builders import (
+from gossipchat.cluster.wire.memberlist import Ack, Ping, PushPull, UserMessage
+from gossipchat.cluster.wire.packets import PACKET_BYTES
+from tests.unit.cluster.routing.builders import (
     LAN_ADDRESS,
     PART,
     ROUTER,

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, relayed_address
-from gossipchat.gossip.effects import Notify, Stalled
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Notify, Stalled
+from gossipchat.cluster.membership.events import (
     AddressChanged,
     JoinClusterRequest,
     JoinFailed,
@@ -17,9 +17,9 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     StreamResponseReceived,
 )
-from gossipchat.gossip.routing.directory import RouteTag, relay_id, site_of
-from gossipchat.gossip.routing.events import PassUp, Reachable
-from gossipchat.gossip.routing.reachability import (
+from gossipchat.cluster.routing.directory import RouteTag, relay_id, site_of
+from gossipchat.cluster.routing.events import PassUp, Reachable
+from gossipchat.cluster.routing.reachability import (
     FIRST_INTERVAL,
     MAX_ANNOUNCEMENT_DELAY,
     MAX_DIAL_BACKS,
@@ -27,13 +27,13 @@ from gossipchat.gossip.routing.reachability import (
     REQUEST_MARKER,
     decode_reply,
 )
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     TransferCall,
     encode_datagram,
 )
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Ping
-from tests.unit.gossip.routing.builders import (
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Ping
+from tests.unit.cluster.routing.builders import (
     LAN_ADDRESS,
     ROUTER,
     RoutingHarness,

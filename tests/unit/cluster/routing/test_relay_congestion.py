@@ -2,12 +2,12 @@
 
 import pytest
 
-from gossipchat.gossip.membership.events import OpenStream, RelayCongested
-from gossipchat.gossip.routing.events import Reachable, SendIfRoom
-from gossipchat.gossip.routing.relay_congestion import MAX_WAIT
-from gossipchat.gossip.wire.frames import LinkQuery, LinkReport
-from gossipchat.gossip.wire.memberlist import Ping
-from tests.unit.gossip.routing.builders import (
+from gossipchat.cluster.membership.events import OpenStream, RelayCongested
+from gossipchat.cluster.routing.events import Reachable, SendIfRoom
+from gossipchat.cluster.routing.relay_congestion import MAX_WAIT
+from gossipchat.cluster.wire.frames import LinkQuery, LinkReport
+from gossipchat.cluster.wire.memberlist import Ping
+from tests.unit.cluster.routing.builders import (
     RoutingHarness,
     reachable,
     relayed,

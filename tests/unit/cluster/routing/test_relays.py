@@ -3,19 +3,19 @@
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.effects import CloseLink, KeepLinks
-from gossipchat.gossip.membership.events import AddressChanged, Status
-from gossipchat.gossip.replication.events import Dial, DialFailed
-from gossipchat.gossip.routing.directory import RouteTag
-from gossipchat.gossip.routing.events import Reachable
-from gossipchat.gossip.routing.relays import (
+from gossipchat.cluster.effects import CloseLink, KeepLinks
+from gossipchat.cluster.membership.events import AddressChanged, Status
+from gossipchat.cluster.replication.events import Dial, DialFailed
+from gossipchat.cluster.routing.directory import RouteTag
+from gossipchat.cluster.routing.events import Reachable
+from gossipchat.cluster.routing.relays import (
     KEEPALIVE_INTERVAL,
     KEEPALIVE_TIMEOUT,
     LAN_LINK_COUNT,
     MAX_FOREIGN_RELAYS,
     URGENT_PERIOD,
 )
-from tests.unit.gossip.routing.builders import (
+from tests.unit.cluster.routing.builders import (
     ROUTER,
     RoutingHarness,
     key_of,

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.routing.transfers import TransferRoutes
 from testbed.team_builder import TeamBuilder
-from tests.unit.gossip.routing.builders import RoutingHarness, key_of, relayed, routed
+from tests.unit.cluster.routing.builders import RoutingHarness, key_of, relayed, routed
 
 
 @pytest.mark.promise("removal")

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Member,
     OpenStream,
     RespondOnStream,
@@ -13,11 +13,11 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     UserEventReceived,
 )
-from gossipchat.gossip.routing.events import Reachable, SendIfRoom
-from gossipchat.gossip.routing.serf import MAX_BRIDGED_BYTES
-from gossipchat.gossip.wire import memberlist, serf
-from gossipchat.gossip.wire.frames import Routed
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.routing.events import Reachable, SendIfRoom
+from gossipchat.cluster.routing.serf import MAX_BRIDGED_BYTES
+from gossipchat.cluster.wire import memberlist, serf
+from gossipchat.cluster.wire.frames import Routed
+from gossipchat.cluster.wire.memberlist import (
     OUR_VSN,
     Alive,
     IndirectPing,
@@ -27,8 +27,8 @@ from gossipchat.gossip.wire.memberlist import (
     State,
     UserMessage,
 )
-from gossipchat.gossip.wire.packets import PACKET_BYTES
-from tests.unit.gossip.routing.builders import (
+from gossipchat.cluster.wire.packets import PACKET_BYTES
+from tests.unit.cluster.routing.builders import (
     PART,
     Output,
     RoutingHarness,

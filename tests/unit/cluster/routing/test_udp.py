@@ -4,17 +4,17 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Notify
+from gossipchat.cluster.membership.events import (
     AddressChanged,
     Member,
     PacketReceived,
     StreamReceived,
 )
-from gossipchat.gossip.routing.directory import RouteTag, relay_id
-from gossipchat.gossip.routing.events import Reachable
-from gossipchat.gossip.wire.memberlist import Ack, Ping
-from tests.unit.gossip.routing.builders import (
+from gossipchat.cluster.routing.directory import RouteTag, relay_id
+from gossipchat.cluster.routing.events import Reachable
+from gossipchat.cluster.wire.memberlist import Ack, Ping
+from tests.unit.cluster.routing.builders import (
     LAN_ADDRESS,
     Output,
     RoutingHarness,

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.transfers.window import (
+from gossipchat.cluster.transfers.window import (
     EFFICIENT_WINDOW,
     INITIAL_WINDOW,
     MAX_WINDOW,

@@ -6,8 +6,8 @@ import msgpack
 import pytest
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.wire.lzw import CLEAR, END
-from gossipchat.gossip.wire.packets import COMPRESS
+from gossipchat.cluster.wire.lzw import CLEAR, END
+from gossipchat.cluster.wire.packets import COMPRESS
 
 
 def raw_message(type_byte: int, body: object, *, use_bin_type: bool = False) -> bytes:

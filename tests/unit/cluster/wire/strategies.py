@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from gossipchat.base.types import MAX_SEQ, Address, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.wire import datagrams, frames, go_codec, memberlist, serf
+from gossipchat.cluster.wire import datagrams, frames, go_codec, memberlist, serf
 
 Strategy = st.SearchStrategy[Any]
 

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 import pytest
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.wire.frames import decode_frame
-from gossipchat.gossip.wire.go_codec import unpack_head, unpack_value
-from gossipchat.gossip.wire.lzw import CLEAR, END, lzw_decompress
-from tests.unit.gossip.wire.builders import pack_lzw_codes
+from gossipchat.cluster.wire.frames import decode_frame
+from gossipchat.cluster.wire.go_codec import unpack_head, unpack_value
+from gossipchat.cluster.wire.lzw import CLEAR, END, lzw_decompress
+from tests.unit.cluster.wire.builders import pack_lzw_codes
 
 pytestmark = pytest.mark.promise("limits")
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.wire import frames
+from gossipchat.cluster.wire.frames import (
     MAX_FRAME_BYTES,
     FeedRanges,
     Frame,
@@ -19,7 +19,7 @@ from gossipchat.gossip.wire.frames import (
     encode_frame,
     take_frame,
 )
-from tests.unit.gossip.wire import strategies
+from tests.unit.cluster.wire import strategies
 
 KEY = AuthorKey(bytes(32))
 HASH = bytes(32)

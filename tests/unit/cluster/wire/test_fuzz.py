@@ -15,13 +15,13 @@ import pytest
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, NodeName
-from gossipchat.gossip.wire import frames, memberlist, serf
-from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.gossip.wire.lzw import lzw_decompress
-from gossipchat.gossip.wire.memberlist import UserMessage
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import ENCRYPTED, StreamReader, encode_stream
-from tests.unit.gossip.wire.captures import EXPECTED, RAW, VECTORS
+from gossipchat.cluster.wire import frames, memberlist, serf
+from gossipchat.cluster.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.cluster.wire.lzw import lzw_decompress
+from gossipchat.cluster.wire.memberlist import UserMessage
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import ENCRYPTED, StreamReader, encode_stream
+from tests.unit.cluster.wire.captures import EXPECTED, RAW, VECTORS
 
 SEED = int(os.environ.get("GOSSIPCHAT_SEED", "2026"))
 INPUT_COUNT = 100_000

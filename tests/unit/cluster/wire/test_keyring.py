@@ -8,14 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.gossip.wire.keyring import (
+from gossipchat.cluster.wire.keyring import (
     MAX_KEYS,
     KeyRing,
     format_key,
     format_keyring_file,
     parse_key,
 )
-from tests.unit.gossip.wire.builders import decode_error_location
+from tests.unit.cluster.wire.builders import decode_error_location
 
 OLD_KEY = bytes(range(16))
 NEW_KEY = bytes(range(32))

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.wire.lzw import CLEAR, END, lzw_decompress
-from tests.unit.gossip.wire.builders import lzw_bomb, lzw_compress, pack_lzw_codes
+from gossipchat.cluster.wire.lzw import CLEAR, END, lzw_decompress
+from tests.unit.cluster.wire.builders import lzw_bomb, lzw_compress, pack_lzw_codes
 
 A = ord("a")
 B = ord("b")

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import DatagramMessage, DeliveryQuestion
-from gossipchat.gossip.wire.frames import UnknownFrame
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.datagrams import DatagramMessage, DeliveryQuestion
+from gossipchat.cluster.wire.frames import UnknownFrame
+from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     OUR_VSN,
     Ack,
@@ -17,7 +17,7 @@ from gossipchat.gossip.wire.memberlist import (
     Suspect,
     encode,
 )
-from tests.unit.gossip.wire.builders import decode_error_location, raw_message
+from tests.unit.cluster.wire.builders import decode_error_location, raw_message
 
 PING, INDIRECT_PING, ACK, SUSPECT, ALIVE, DEAD = range(6)
 NACK = 11

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import ConfigError, DecodeError, UsageError
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.memberlist import Ack, Message, Nack, UserMessage, encode
-from gossipchat.gossip.wire.packets import COMPRESS, PacketCodec, Unpacked, join_parts
-from tests.unit.gossip.wire import strategies
-from tests.unit.gossip.wire.builders import (
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.memberlist import Ack, Message, Nack, UserMessage, encode
+from gossipchat.cluster.wire.packets import COMPRESS, PacketCodec, Unpacked, join_parts
+from tests.unit.cluster.wire import strategies
+from tests.unit.cluster.wire.builders import (
     compressed_message,
     decode_error_location,
     lzw_compress,

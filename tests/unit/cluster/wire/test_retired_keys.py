@@ -7,11 +7,18 @@ import pytest
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.gossip.wire.memberlist import Ack, Dead, Message, Ping, PushPull, encode
-from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import ENCRYPTED, StreamReader, encode_stream
-from tests.unit.gossip.wire.builders import compressed_message
+from gossipchat.cluster.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.cluster.wire.memberlist import (
+    Ack,
+    Dead,
+    Message,
+    Ping,
+    PushPull,
+    encode,
+)
+from gossipchat.cluster.wire.packets import PacketCodec
+from gossipchat.cluster.wire.streams import ENCRYPTED, StreamReader, encode_stream
+from tests.unit.cluster.wire.builders import compressed_message
 
 OLD_KEY = bytes(16)
 NEW_KEY = bytes(range(16))

@@ -9,16 +9,16 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import serf
-from gossipchat.gossip.wire.memberlist import MAX_NODES
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.wire import serf
+from gossipchat.cluster.wire.memberlist import MAX_NODES
+from gossipchat.cluster.wire.serf import (
     decode_serf,
     decode_tags,
     encode_serf,
     encode_tags,
 )
-from tests.unit.gossip.wire import strategies
-from tests.unit.gossip.wire.builders import decode_error_location, raw_message
+from tests.unit.cluster.wire import strategies
+from tests.unit.cluster.wire.builders import decode_error_location, raw_message
 
 LEAVE, JOIN, STATE, USER_EVENT, QUERY = range(5)
 CONFLICT_RESPONSE = 6

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.keyring import OVERHEAD, KeyRing
+from gossipchat.cluster.wire.memberlist import (
     MAX_NODES,
     OUR_VSN,
     USER,
@@ -20,8 +20,8 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     UserMessage,
 )
-from gossipchat.gossip.wire.packets import COMPRESS
-from gossipchat.gossip.wire.streams import (
+from gossipchat.cluster.wire.packets import COMPRESS
+from gossipchat.cluster.wire.streams import (
     ACK,
     ENCRYPTED,
     ERR,
@@ -30,8 +30,8 @@ from gossipchat.gossip.wire.streams import (
     StreamReader,
     encode_stream,
 )
-from tests.unit.gossip.wire import strategies
-from tests.unit.gossip.wire.builders import (
+from tests.unit.cluster.wire import strategies
+from tests.unit.cluster.wire.builders import (
     compressed_message,
     decode_error_location,
     lzw_bomb,

@@ -10,14 +10,14 @@ import pytest
 from msgspec.structs import asdict
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire import serf
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.gossip.wire.lzw import lzw_decompress
-from gossipchat.gossip.wire.memberlist import PushPull, UserMessage, decode, encode
-from gossipchat.gossip.wire.packets import PacketCodec, join_parts
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from tests.unit.gossip.wire.builders import compressed_message
-from tests.unit.gossip.wire.captures import EXPECTED, RAW, VECTORS
+from gossipchat.cluster.wire import serf
+from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.cluster.wire.lzw import lzw_decompress
+from gossipchat.cluster.wire.memberlist import PushPull, UserMessage, decode, encode
+from gossipchat.cluster.wire.packets import PacketCodec, join_parts
+from gossipchat.cluster.wire.streams import StreamReader, encode_stream
+from tests.unit.cluster.wire.builders import compressed_message
+from tests.unit.cluster.wire.captures import EXPECTED, RAW, VECTORS
 
 GO_FIELD_NAMES = {
     "by": "from",

@@ -4,10 +4,10 @@ from pathlib import Path
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import UsageError
-from gossipchat.library.broadcast_call import BroadcastCall
-from gossipchat.library.broadcast_log import BroadcastLog
-from gossipchat.library.futures import LockFreeFuture
-from gossipchat.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.library.broadcasts.call import BroadcastCall
+from gossipchat.library.broadcasts.log import BroadcastLog
+from gossipchat.library.threads.futures import LockFreeFuture
 
 
 def test_closing_the_log_fails_the_calls_that_are_waiting(tmp_path: Path) -> None:

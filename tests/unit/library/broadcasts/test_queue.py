@@ -6,10 +6,10 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import PartialBroadcastError, RefusedError, StorageError
-from gossipchat.chat.config import ChatConfig
-from gossipchat.library.broadcast_call import BroadcastCall
-from gossipchat.library.broadcast_queue import CallQueue
-from gossipchat.library.futures import LockFreeFuture
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.library.broadcasts.call import BroadcastCall
+from gossipchat.library.broadcasts.queue import CallQueue
+from gossipchat.library.threads.futures import LockFreeFuture
 
 
 def test_large_calls_are_refused_at_the_size_limit_while_the_disk_hangs() -> None:

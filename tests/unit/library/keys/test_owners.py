@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from gossipchat import NodeName, owner_of
-from gossipchat.library.owners import MAX_SEARCHES, Owners
+from gossipchat.library.keys.owners import MAX_SEARCHES, Owners
 
 KEYS = [b"job-%d" % number for number in range(100)]
 

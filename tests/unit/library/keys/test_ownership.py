@@ -4,9 +4,9 @@ from collections import Counter
 from random import Random
 
 from gossipchat import NodeName
-from gossipchat.library.followed_keys import FollowedKeys
-from gossipchat.library.owners import Owners
-from gossipchat.library.ownership import UnreadChanges
+from gossipchat.library.keys.followed_keys import FollowedKeys
+from gossipchat.library.keys.owners import Owners
+from gossipchat.library.keys.ownership import UnreadChanges
 
 KEYS = [b"job-%d" % number for number in range(1000)]
 WORKER = {"role": "worker"}

@@ -11,11 +11,11 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from gossipchat.api.chat_api import ChatConnection
-from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.turns import TURN_BUDGET, Pacer
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.api.chat_api import ChatConnection
+from gossipchat.server.api.message_streams import MessageTotals
+from gossipchat.server.api.turns import TURN_BUDGET, Pacer
 from tests.fakes import FakeNode
 
 STEPS_PER_TURN = 64

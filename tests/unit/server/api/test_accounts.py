@@ -3,7 +3,7 @@
 import pytest
 
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 def node_with_accounts(*handles: str) -> tuple[FakeNode, list[InMemoryClient]]:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossipchat.chat.delivery.typing_hints import MAX_RECIPIENTS
+from gossipchat.chat.protocol.delivery.typing_hints import MAX_RECIPIENTS
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 def watch_typing(client: InMemoryClient) -> InMemoryClient:

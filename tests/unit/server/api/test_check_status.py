@@ -2,7 +2,7 @@
 
 from gossipchat.base.status import CheckStatus
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 def test_output_of_a_check_is_shown_only_to_the_owner_of_the_node() -> None:

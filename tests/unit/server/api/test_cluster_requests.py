@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from gossipchat.api.handlers.cluster import MAX_QUEUED_EVENTS
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.events import QueryReply
+from gossipchat.cluster.membership.events import QueryReply
+from gossipchat.server.api.handlers.cluster import MAX_QUEUED_EVENTS
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 INITIAL_KEY = base64.b64encode(bytes(16)).decode()
 NEW_KEY = base64.b64encode(bytes(range(16))).decode()

@@ -7,16 +7,19 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import UsageError
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.people.choices import Choices, Subjects
-from gossipchat.node.services.people.do_not_disturb import CHECK_INTERVAL, DoNotDisturb
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.people.choices import Choices, Subjects
+from gossipchat.chat.node.services.people.do_not_disturb import (
+    CHECK_INTERVAL,
+    DoNotDisturb,
+)
+from gossipchat.chat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
-from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 def settings_at(tmp_path: Path, time: str) -> tuple[DoNotDisturb, Clock]:

@@ -5,12 +5,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from gossipchat.api.export.timeline import PAGE_LENGTH
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.messages.pages import build_page
-from gossipchat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.pages import build_page
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.server.api.export.timeline import PAGE_LENGTH
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 @pytest.fixture
@@ -22,7 +22,9 @@ def pages(monkeypatch: pytest.MonkeyPatch) -> list[list[ChatMessage]]:
         built.append(build_page(reader, entries))
         return built[-1]
 
-    monkeypatch.setattr("gossipchat.storage.messages.interleaving.build_page", build)
+    monkeypatch.setattr(
+        "gossipchat.chat.storage.messages.interleaving.build_page", build
+    )
     return built
 
 
@@ -47,7 +49,7 @@ def test_export_of_many_rooms_reads_full_pages(pages: list[list[ChatMessage]]) -
 def test_export_keeps_fewer_messages_in_memory_when_they_are_large(
     pages: list[list[ChatMessage]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gossipchat.storage.messages.pages.MAX_PAGE_BYTES", 25_000)
+    monkeypatch.setattr("gossipchat.chat.storage.messages.pages.MAX_PAGE_BYTES", 25_000)
     texts = [f"{number} {'x' * 7000}" for number in range(30)]
 
     assert export(texts, room_count=3) == texts

@@ -5,12 +5,12 @@ from base64 import b64encode
 
 import pytest
 
-from gossipchat.api.handlers.files import MAX_UPLOADS
-from gossipchat.api.uploads import WRITE_BYTES
+from gossipchat.chat.node.services.attachments.uploads import IDLE_TIMEOUT
 from gossipchat.client.files import safe_file_name
-from gossipchat.node.services.attachments.uploads import IDLE_TIMEOUT
+from gossipchat.server.api.handlers.files import MAX_UPLOADS
+from gossipchat.server.api.uploads import WRITE_BYTES
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 REQUEST_LINE = b'{"v":1,"id":9,"do":"say","room":"lobby","text":"smuggled"}\n'
 

@@ -8,27 +8,27 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 
-from gossipchat.api.connection import MAX_STREAMS
-from gossipchat.api.message_streams import (
+from gossipchat.api.schema import Done
+from gossipchat.base.errors import StorageError
+from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.chat.model.bodies import Edit, Say
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
+from gossipchat.chat.protocol.core.events import DeliverNews
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.connection import MAX_STREAMS
+from gossipchat.server.api.message_streams import (
     MAX_QUEUED_MESSAGES,
     PAGE_SIZE,
     ArrivalTail,
     MessageTotals,
     Tail,
 )
-from gossipchat.api.schema import Done
-from gossipchat.base.errors import StorageError
-from gossipchat.base.room_names import RoomName
-from gossipchat.base.types import AuthorKey, EntryId, Reference
-from gossipchat.chat.core.events import DeliverNews
-from gossipchat.chat.model.bodies import Edit, Say
-from gossipchat.chat.model.conversation import Conversation, PublicRoom
-from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
-from gossipchat.gossip.membership.events import Status
-from gossipchat.member.async_utils import Unsubscribe, Watchers
-from gossipchat.team.person import PersonId
 from tests.fakes import FakeNode
-from tests.unit.api.builders import (
+from tests.unit.server.api.builders import (
     InMemoryClient,
     items,
     node_with_messages,

@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Archive
 from gossipchat.chat.model.conversation import group_room_name
+from gossipchat.chat.protocol.core.events import SendRequest
 from gossipchat.client.connection import JsonObject
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode

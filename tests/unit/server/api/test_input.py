@@ -4,14 +4,14 @@ import pytest
 
 from gossipchat.api import schema
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.slash.descriptions import describe_person
-from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME
 from gossipchat.base.errors import RateLimitError
-from gossipchat.gossip.membership.events import Status
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.slash.descriptions import describe_person
+from gossipchat.server.api.slash.table import COMMANDS, COMMANDS_BY_NAME
 from tests.fakes import FakeNode
 from tests.pasted_text import pasted_text
-from tests.unit.api.builders import InMemoryClient, stall_requests
+from tests.unit.server.api.builders import InMemoryClient, stall_requests
 
 
 class Typist(InMemoryClient):

@@ -1,8 +1,8 @@
 """Tests for the description of an IRC client's settings."""
 
-from gossipchat.api.irc_settings import describe_irc_settings
+from gossipchat.server.api.irc_settings import describe_irc_settings
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 def test_node_without_irc_explains_how_to_turn_it_on() -> None:

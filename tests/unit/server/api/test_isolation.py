@@ -17,13 +17,13 @@ from itertools import product
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.api.chat_handlers import HANDLERS
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.slash.table import COMMANDS_BY_NAME
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.api.chat_handlers import HANDLERS
+from gossipchat.server.api.slash.table import COMMANDS_BY_NAME
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 SECRET_WORD = "quetzal"
 SECRET_ROOM = "&hideout"

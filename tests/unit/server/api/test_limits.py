@@ -6,14 +6,14 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.api.message_streams import (
+from gossipchat.chat.model.bodies import Say
+from gossipchat.server.api.message_streams import (
     MAX_QUEUED_BYTES,
     MAX_TOTAL_QUEUED_BYTES,
     MessageQueue,
     MessageTotals,
 )
-from gossipchat.chat.model.bodies import Say
-from tests.unit.api.builders import (
+from tests.unit.server.api.builders import (
     STEPS_PER_TURN,
     InMemoryClient,
     items,

@@ -3,9 +3,9 @@
 import pytest
 
 from gossipchat.api.protocol import JsonObject
-from gossipchat.node.times import parse_iso_time
+from gossipchat.base.system.iso_times import parse_iso_time
 from tests.fakes import FakeNode
-from tests.unit.api.builders import (
+from tests.unit.server.api.builders import (
     InMemoryClient,
     apply,
     items,

@@ -4,7 +4,7 @@ import pytest
 
 from gossipchat.api.protocol import JsonObject
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 @pytest.mark.parametrize(

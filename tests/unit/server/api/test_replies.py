@@ -6,10 +6,10 @@ import pytest
 
 from gossipchat.api.protocol import JsonObject
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.protocol.core.events import SendRequest
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, apply, items
+from tests.unit.server.api.builders import InMemoryClient, apply, items
 
 
 def quotes(client: InMemoryClient, room: str = "lobby") -> list[str | None]:

@@ -13,7 +13,7 @@ from gossipchat.api import schema
 from gossipchat.api.protocol import ENVELOPE_FIELDS
 from gossipchat.base.errors import RateLimitError, RefusedError, StorageError
 from tests.fakes import FakeNode, key_of
-from tests.unit.api.builders import InMemoryClient, items, stall_requests
+from tests.unit.server.api.builders import InMemoryClient, items, stall_requests
 
 AUTHOR = key_of("alice").hex()
 """The ID of a ``FakeNode`` that has the default name."""

@@ -6,7 +6,7 @@ import pytest
 
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
-from tests.unit.api.builders import items
+from tests.unit.server.api.builders import items
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.reader import Reader
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.server.api.builders import InMemoryClient, items
 
 
 def test_clients_share_the_read_of_a_target_but_not_an_earlier_one(

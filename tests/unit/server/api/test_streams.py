@@ -3,12 +3,12 @@
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.api.message_streams import PAGE_SIZE
-from gossipchat.api.streams import Listing
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.times import iso_time
+from gossipchat.base.system.iso_times import iso_time
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.api.message_streams import PAGE_SIZE
+from gossipchat.server.api.streams import Listing
 from tests.fakes import FakeNode
-from tests.unit.api.builders import (
+from tests.unit.server.api.builders import (
     STEPS_PER_TURN,
     InMemoryClient,
     items,

@@ -7,7 +7,7 @@ from msgspec import inspect
 from gossipchat.api import schema
 from gossipchat.api.protocol import ENVELOPE_FIELDS
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.server.api.builders import InMemoryClient
 
 
 @pytest.mark.parametrize("value", [True, False, None])

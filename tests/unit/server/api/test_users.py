@@ -1,8 +1,8 @@
 """Tests for logging in, presence, receipts, read marks and status updates."""
 
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items, node_with_messages
+from tests.unit.server.api.builders import InMemoryClient, items, node_with_messages
 
 NOW = "2023-11-14T22:13:20.000Z"
 

@@ -11,16 +11,16 @@ import pytest
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.types import Address
-from gossipchat.daemon.build_settings import build_settings
-from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings
-from gossipchat.member.net.addresses import canonical_ip
-from gossipchat.node.datadir.auto_listen import (
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.cluster.member.net.addresses import canonical_ip
+from gossipchat.server.daemon.auto_listen import (
     ListenPlan,
     local_seed_advice,
     plan_listen_address,
     save_listen_address,
     track_advertise_option,
 )
+from gossipchat.server.daemon.build_settings import build_settings
 from testbed.inline import inline_files
 
 DNS = {

@@ -6,15 +6,15 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import NodeName
-from gossipchat.daemon.event_handlers import (
+from gossipchat.cluster.member.config.settings import EventHandler
+from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.server.daemon.event_handlers import (
     MAX_QUEUED_EVENTS,
     OUTPUT_GRACE,
     SLOW_HANDLER_THRESHOLD,
     EventHandlers,
     RequestProcess,
 )
-from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.member.config.settings import EventHandler
 
 
 def test_event_queue_of_a_slow_handler_is_bounded() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.daemon.installation import Installation
+from gossipchat.server.daemon.installation import Installation
 
 
 @pytest.mark.parametrize(

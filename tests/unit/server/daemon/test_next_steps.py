@@ -6,8 +6,8 @@ from typing import Any
 
 from gossipchat.base.system.directories import default_data_dir
 from gossipchat.base.types import Address
-from gossipchat.daemon.next_steps import next_steps
-from gossipchat.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.server.daemon.next_steps import next_steps
 
 
 def test_next_host_is_told_to_keep_the_key_in_its_data_directory(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.daemon.pid_file import MAX_STALE_BYTES, remove_if_stale
+from gossipchat.server.daemon.pid_file import MAX_STALE_BYTES, remove_if_stale
 
 
 @pytest.mark.parametrize(

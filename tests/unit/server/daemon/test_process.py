@@ -10,7 +10,7 @@ import pytest
 PRELUDE = """
 import os
 
-from gossipchat.daemon.process import StartupReporter
+from gossipchat.server.daemon.process import StartupReporter
 
 reporter = StartupReporter()
 """
@@ -106,7 +106,7 @@ def test_only_a_stop_signal_cancels_a_pending_restart(
     """SIGHUP also arrives just after the restart, before any handler is installed."""
     program = f"""
 import os, signal
-from gossipchat.daemon.process import ProcessControl
+from gossipchat.server.daemon.process import ProcessControl
 
 if "RESTARTED" in os.environ:
     signal.raise_signal(signal.SIGHUP)

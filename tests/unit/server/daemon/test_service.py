@@ -2,7 +2,7 @@
 
 from twisted.internet.task import Clock
 
-from gossipchat.daemon.service import wait_until_idle
+from gossipchat.server.daemon.service import wait_until_idle
 
 
 def test_idle_shutdown_timer_restarts_whenever_a_user_is_logged_in() -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from twisted.internet.address import IPv4Address
 from twisted.internet.testing import StringTransport
 
-from gossipchat.base.room_names import room_name
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.frontends.irc.client import Gateway
-from gossipchat.frontends.irc.connection import IrcConnection
-from gossipchat.frontends.irc.server import IRC_LIMITS
-from gossipchat.frontends.preauth_limits import ConnectionSlots
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.room_names import room_name
+from gossipchat.server.irc.client import Gateway
+from gossipchat.server.irc.connection import IrcConnection
+from gossipchat.server.irc.server import IRC_LIMITS
+from gossipchat.server.preauth_limits import ConnectionSlots
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
-from tests.unit.api.builders import step_timer
+from tests.unit.server.api.builders import step_timer
 
 LOBBY = PublicRoom(room_name("lobby"))
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.frontends.irc.builders import Server
+from tests.unit.server.irc.builders import Server
 
 
 @pytest.fixture

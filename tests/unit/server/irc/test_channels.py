@@ -2,13 +2,13 @@
 
 from unittest.mock import patch
 
-from gossipchat.base.room_names import room_name
 from gossipchat.chat.model.bodies import Addition, Archive, Invitation, Kick, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.frontends.irc.relay import MAX_MEMBERSHIP_DELAY_MS
-from gossipchat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.room_names import room_name
+from gossipchat.server.irc.relay import MAX_MEMBERSHIP_DELAY_MS
 from testbed.deferreds import result_of
-from tests.unit.frontends.irc.builders import (
+from tests.unit.server.irc.builders import (
     LOBBY,
     FakeClient,
     Server,

@@ -5,7 +5,7 @@ import pytest
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Emote, Notice, Say, Topic
 from testbed.deferreds import result_of
-from tests.unit.frontends.irc.builders import (
+from tests.unit.server.irc.builders import (
     LOBBY,
     FakeClient,
     Server,

@@ -8,12 +8,12 @@ from gossipchat.base.warnings import STORAGE_FAILING
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.spans import Code
-from gossipchat.frontends.irc.commands.status import SLASH_COMMANDS
-from gossipchat.frontends.irc.connection import MAX_INPUT_BYTES
-from gossipchat.frontends.irc.paste import MAX_PAUSE
-from gossipchat.gossip.membership.events import Status
+from gossipchat.cluster.membership.events import Status
+from gossipchat.server.irc.commands.status import SLASH_COMMANDS
+from gossipchat.server.irc.connection import MAX_INPUT_BYTES
+from gossipchat.server.irc.paste import MAX_PAUSE
 from testbed.deferreds import result_of
-from tests.unit.frontends.irc.builders import (
+from tests.unit.server.irc.builders import (
     LOBBY,
     FakeClient,
     Server,

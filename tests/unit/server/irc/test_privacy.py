@@ -7,10 +7,10 @@ import pytest
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import Invitation, Say, Topic
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.frontends.irc.commands.table import COMMANDS
-from gossipchat.frontends.irc.protocol import Capability
+from gossipchat.server.irc.commands.table import COMMANDS
+from gossipchat.server.irc.protocol import Capability
 from testbed.deferreds import result_of
-from tests.unit.frontends.irc.builders import (
+from tests.unit.server.irc.builders import (
     FakeClient,
     Server,
     commands,

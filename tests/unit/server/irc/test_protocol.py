@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.frontends.irc.protocol import (
+from gossipchat.server.irc.protocol import (
     MAX_LINE_BYTES,
     Capability,
     IrcRequest,

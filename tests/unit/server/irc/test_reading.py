@@ -5,7 +5,7 @@ import pytest
 from gossipchat.chat.model.notifier import INPUT_WAIT
 from testbed.deferreds import result_of
 from tests.multinode.phones import Phone
-from tests.unit.frontends.irc.builders import Server
+from tests.unit.server.irc.builders import Server
 
 
 def unread_rooms(server: Server) -> set[str]:

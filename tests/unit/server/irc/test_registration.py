@@ -4,14 +4,14 @@ from base64 import b64encode
 
 import pytest
 
-from gossipchat.frontends.irc.connection import (
+from gossipchat.server.irc.connection import (
     MAX_ANONYMOUS_LINES,
     MAX_INPUT_BYTES,
     PING_INTERVAL,
 )
-from gossipchat.frontends.irc.server import IRC_LIMITS
+from gossipchat.server.irc.server import IRC_LIMITS
 from testbed.deferreds import result_of
-from tests.unit.frontends.irc.builders import (
+from tests.unit.server.irc.builders import (
     REGISTER,
     FakeClient,
     Server,

@@ -5,11 +5,11 @@ from collections import Counter
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.frontends.irc import people
-from gossipchat.frontends.irc.people import ABSENCE_DELAY, CLIENTS_PER_DELAY
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.team.person import Person
-from tests.unit.frontends.irc.builders import Server, commands
+from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.chat.team.person import Person
+from gossipchat.server.irc import people
+from gossipchat.server.irc.people import ABSENCE_DELAY, CLIENTS_PER_DELAY
+from tests.unit.server.irc.builders import Server, commands
 
 
 def test_sign_in_describes_only_the_newcomer_and_only_once_for_all_clients(

@@ -3,8 +3,8 @@
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from gossipchat.api.turns import Pacer
-from gossipchat.frontends.serf_rpc.output import MAX_QUEUED_RECORD_BYTES, RpcOutput
+from gossipchat.server.api.turns import Pacer
+from gossipchat.server.serf_rpc.output import MAX_QUEUED_RECORD_BYTES, RpcOutput
 
 
 def stalled_output() -> tuple[RpcOutput, StringTransport]:

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from twisted.internet.threads import deferToThread
 
-from gossipchat.frontends.web.server import WebFrontend
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.server.web.server import WebFrontend
 from tests.fakes import FakeNode
 from tests.reactors import reactor
-from tests.unit.frontends.web.clients import WebSocketClient
+from tests.unit.server.web.clients import WebSocketClient
 
 
 class WebServer:

@@ -12,9 +12,9 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from gossipchat.frontends.web.attachments import MAX_TRANSFERS_PER_PERSON
-from tests.unit.frontends.web.builders import WebServer
-from tests.unit.frontends.web.clients import WebSocketClient
+from gossipchat.server.web.attachments import MAX_TRANSFERS_PER_PERSON
+from tests.unit.server.web.builders import WebServer
+from tests.unit.server.web.clients import WebSocketClient
 
 CONTENT = Random(1).randbytes(1_200_000)
 

@@ -8,8 +8,8 @@ from threading import Thread
 import pytest
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.tls import generate_key_pem
-from gossipchat.frontends.web.certificates.authority import Authority
+from gossipchat.server.tls import generate_key_pem
+from gossipchat.server.web.certificates.authority import Authority
 
 pytestmark = pytest.mark.full
 

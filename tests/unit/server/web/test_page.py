@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.frontends.web.site import (
+from gossipchat.server.web.site import (
     CONTENT_TYPES,
     STATIC_DIR,
     read_static_file,
@@ -35,7 +35,7 @@ def test_javascript_unit_tests_pass(tmp_path: Path) -> None:
         (tmp_path / name).write_bytes(read_static_file(path))
     tests = [shutil.copy(path, tmp_path) for path in Path(__file__).parent.glob("*.js")]
     assert tests
-    shutil.copy(Path(__file__).parents[2] / "chat" / "typed_code.json", tmp_path)
+    shutil.copy(Path(__file__).parents[2] / "chat/model/typed_code.json", tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}', encoding="ascii")
     result = subprocess.run(
         [node, "--test", *tests],

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
-from gossipchat.daemon.build_settings import build_settings
-from gossipchat.frontends.web.certificates.schedule import (
+from gossipchat.server.daemon.build_settings import build_settings
+from gossipchat.server.web.certificates.schedule import (
     Attempts,
     RenewalSchedule,
     Validity,

@@ -22,17 +22,17 @@ from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.irc.server import IrcFrontend
-from gossipchat.frontends.tls import watch_endpoint_certificate
-from gossipchat.frontends.web.server import WEB_LIMITS
-from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
-from gossipchat.frontends.web.user_agent import describe_browser
-from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
-from gossipchat.member.net.addresses import source_address_for
+from gossipchat.cluster.member.net.addresses import source_address_for
+from gossipchat.server.irc.server import IrcFrontend
+from gossipchat.server.tls import watch_endpoint_certificate
+from gossipchat.server.web.server import WEB_LIMITS
+from gossipchat.server.web.site import INVALID_ORIGIN, load_static_files
+from gossipchat.server.web.user_agent import describe_browser
+from gossipchat.server.web.websocket import MAX_TABS_PER_ACCOUNT
 from testbed.tls import self_signed_pem
 from tests.reactors import reactor
-from tests.unit.frontends.web.builders import WebServer
-from tests.unit.frontends.web.clients import WebSocketClient, fetch, with_websocket
+from tests.unit.server.web.builders import WebServer
+from tests.unit.server.web.clients import WebSocketClient, fetch, with_websocket
 
 
 @pytest_twisted.async_yield_fixture
@@ -729,8 +729,7 @@ async def test_invalid_endpoint_raises_an_error_that_names_the_option(
 def test_importing_the_service_does_not_import_twisted_web() -> None:
     """Importing twisted.web takes 6 MB, and most nodes never serve the web UI."""
     script = (
-        "import sys, gossipchat.frontends.web.server\n"
-        "print('twisted.web' in sys.modules)"
+        "import sys, gossipchat.server.web.server\nprint('twisted.web' in sys.modules)"
     )
 
     assert subprocess.check_output([sys.executable, "-c", script]) == b"False\n"

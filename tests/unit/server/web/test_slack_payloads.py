@@ -13,8 +13,6 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 
 from gossipchat.base.errors import UsageError
-from gossipchat.chat.core.decoding import formatting_of
-from gossipchat.chat.core.deletions import empty_body
 from gossipchat.chat.model import spans as tree
 from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
 from gossipchat.chat.model.bodies import Notice
@@ -22,12 +20,14 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.markup import find_mentions
 from gossipchat.chat.model.spans import Severity, Span, Spans, Text
 from gossipchat.chat.model.validation import validate_body
+from gossipchat.chat.protocol.core.decoding import formatting_of
+from gossipchat.chat.protocol.core.deletions import empty_body
+from gossipchat.chat.team.person import PersonId
 from gossipchat.client.layout import lay_out
-from gossipchat.frontends.irc.formatting import render_spans
-from gossipchat.frontends.web.request_bodies import UnsupportedBodyError
-from gossipchat.frontends.web.slack_payloads import SHORTENED_NOTE, parse_request
-from gossipchat.gossip.log.entry import MAX_ENTRY_BYTES
-from gossipchat.team.person import PersonId
+from gossipchat.cluster.log.entry import MAX_ENTRY_BYTES
+from gossipchat.server.irc.formatting import render_spans
+from gossipchat.server.web.request_bodies import UnsupportedBodyError
+from gossipchat.server.web.slack_payloads import SHORTENED_NOTE, parse_request
 
 JSON = "application/json; charset=utf-8"
 FORM = "application/x-www-form-urlencoded"

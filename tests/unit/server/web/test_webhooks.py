@@ -26,19 +26,19 @@ from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
-from gossipchat.frontends.http import MAX_HEAD_BYTES
-from gossipchat.frontends.web.request_bodies import MAX_POST_BYTES
-from gossipchat.node.services.alerts.webhooks import (
+from gossipchat.chat.node.services.alerts.webhooks import (
     IS_MISSING,
     REFUSAL_UNHEALTHY_DURATION,
     REFUSAL_WARNING_DURATION,
 )
+from gossipchat.server.http import MAX_HEAD_BYTES
+from gossipchat.server.web.request_bodies import MAX_POST_BYTES
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.reactors import reactor
-from tests.unit.api.builders import InMemoryClient, stall_requests
-from tests.unit.frontends.web.builders import WebServer
-from tests.unit.frontends.web.clients import fetch, with_websocket
+from tests.unit.server.api.builders import InMemoryClient, stall_requests
+from tests.unit.server.web.builders import WebServer
+from tests.unit.server.web.clients import fetch, with_websocket
 
 BURST = 30
 

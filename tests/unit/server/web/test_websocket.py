@@ -6,10 +6,10 @@ from twisted.internet.testing import StringTransport
 from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, Request, TextMessage
 
-from gossipchat.frontends.preauth_limits import ConnectionSlots
-from gossipchat.frontends.web.server import WEB_LIMITS
-from gossipchat.frontends.web.websocket import ApiSocket, WebSocketContext
-from gossipchat.node.services.people.accounts import SessionKind
+from gossipchat.chat.node.services.people.accounts import SessionKind
+from gossipchat.server.preauth_limits import ConnectionSlots
+from gossipchat.server.web.server import WEB_LIMITS
+from gossipchat.server.web.websocket import ApiSocket, WebSocketContext
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
 

@@ -28,23 +28,27 @@ from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names, say_that
-from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.gossip.membership.identity import ROUTE_TAG
-from gossipchat.gossip.replication.events import AlertHostsChanged
-from gossipchat.gossip.routing.directory import RouteTag
-from gossipchat.member.monitoring.flapping import STEADY_SECONDS
-from gossipchat.member.monitoring.outages import TOGETHER, ClusterOutage, MemberAbsence
-from gossipchat.member.monitoring.warning_list import WarningReader
-from gossipchat.member.net.addresses import is_local_address, source_address_for
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.alerts.own_crashes import OwnCrashes
-from gossipchat.node.services.alerts.push import PushSubscriptions
-from gossipchat.node.services.alerts.team_webhooks import TeamWebhooks
-from gossipchat.node.services.alerts.webhooks import MAX_WEBHOOKS
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.team.servers import Servers
-from gossipchat.team.person import PersonId, Role
+from gossipchat.chat.node.services.alerts.own_crashes import OwnCrashes
+from gossipchat.chat.node.services.alerts.push import PushSubscriptions
+from gossipchat.chat.node.services.alerts.team_webhooks import TeamWebhooks
+from gossipchat.chat.node.services.alerts.webhooks import MAX_WEBHOOKS
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.team.servers import Servers
+from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.cluster.member.monitoring.flapping import STEADY_SECONDS
+from gossipchat.cluster.member.monitoring.outages import (
+    TOGETHER,
+    ClusterOutage,
+    MemberAbsence,
+)
+from gossipchat.cluster.member.monitoring.warning_list import WarningReader
+from gossipchat.cluster.member.net.addresses import is_local_address, source_address_for
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, Status
+from gossipchat.cluster.membership.identity import ROUTE_TAG
+from gossipchat.cluster.replication.events import AlertHostsChanged
+from gossipchat.cluster.routing.directory import RouteTag
 
 PARTITION_MEMORY = STEADY_SECONDS + 2 * TOGETHER
 """Seconds for which a partition explains why its members are flapping. That is a little

@@ -14,12 +14,12 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import CRASHES_FILE
-from gossipchat.member.monitoring.flapping import (
+from gossipchat.cluster.member.monitoring.flapping import (
     FLAP_COUNT,
     FLAP_WINDOW,
     STEADY_SECONDS,
 )
-from gossipchat.member.running import RunningMember
+from gossipchat.cluster.member.running import RunningMember
 
 
 class _Crashes(Struct, frozen=True, kw_only=True):

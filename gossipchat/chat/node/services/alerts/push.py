@@ -34,17 +34,17 @@ from gossipchat.base.system.data_files import PUSH_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.notifier import Resumed
-from gossipchat.member.async_utils import CoalescedCall, deferred
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.messaging.notifications import Recipient
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.people.accounts import Accounts
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.notifications import Recipient
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.people.accounts import Accounts
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:
-    from gossipchat.node.services.alerts.web_push import PushClient, Target
+    from gossipchat.chat.node.services.alerts.web_push import PushClient, Target
 
 log = Logger()
 
@@ -274,7 +274,7 @@ class PushSubscriptions:
     async def _notify(self, session: str, notification: NotificationInfo) -> None:
         """Send a notification, and fail only if it is worth sending again."""
         await self._load_client()
-        from gossipchat.node.services.alerts.web_push import PushRejectedError
+        from gossipchat.chat.node.services.alerts.web_push import PushRejectedError
 
         if self.subscription_of(session) is not None:
             with suppress(PushRejectedError):
@@ -283,7 +283,7 @@ class PushSubscriptions:
     @deferred
     async def _send(self, session: str, notification: NotificationInfo) -> None:
         client = await self._load_client()
-        from gossipchat.node.services.alerts.web_push import (
+        from gossipchat.chat.node.services.alerts.web_push import (
             PushError,
             SubscriptionGoneError,
         )
@@ -325,7 +325,7 @@ class PushSubscriptions:
         """Create the client on first use, in a thread, because its imports are slow."""
 
         def load() -> PushClient:
-            from gossipchat.node.services.alerts.web_push import PushClient
+            from gossipchat.chat.node.services.alerts.web_push import PushClient
 
             allows_private = self._member.settings.allow_private_push
             reactor = self._member.reactor
@@ -346,6 +346,6 @@ class PushSubscriptions:
 
 
 def _target_of(subscription: PushSubscription) -> Target:
-    from gossipchat.node.services.alerts.web_push import Target
+    from gossipchat.chat.node.services.alerts.web_push import Target
 
     return Target(subscription.endpoint, subscription.p256dh, subscription.auth)

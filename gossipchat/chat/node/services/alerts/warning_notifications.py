@@ -11,10 +11,13 @@ from gossipchat.base.system.data_files import NOTIFIED_FILE
 from gossipchat.base.warnings import FLAPPING, LOST, Problem
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
-from gossipchat.member.monitoring.flapping import FLAP_WINDOW, STEADY_SECONDS
-from gossipchat.member.monitoring.warning_list import CHECK_INTERVAL, WarningReader
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.cluster.member.monitoring.flapping import FLAP_WINDOW, STEADY_SECONDS
+from gossipchat.cluster.member.monitoring.warning_list import (
+    CHECK_INTERVAL,
+    WarningReader,
+)
+from gossipchat.cluster.member.running import RunningMember
 
 FLAPPING_GAP = FLAP_WINDOW / 2
 """Seconds for which a series of failures must be over before it notifies again.

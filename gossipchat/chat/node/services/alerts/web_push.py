@@ -7,7 +7,7 @@ key that the browser subscribed to (VAPID, RFC 8292).
 A client chooses the URL, so this module takes care that it cannot be used to reach the
 node's own network: it connects only to addresses that it has checked, verifies the
 certificate, follows no redirects, and reads a limited response. Nor can a push service
-stall the node: see ``gossipchat.member.net.threaded_tls``.
+stall the node: see ``gossipchat.cluster.member.net.threaded_tls``.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import Address
 from gossipchat.base.wording import format_duration
-from gossipchat.member.net.addresses import canonical_ip, resolve
-from gossipchat.member.net.http_times import parse_http_date, parse_retry_after
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.threaded_tls import FairThreads, TlsRequest
+from gossipchat.cluster.member.net.addresses import canonical_ip, resolve
+from gossipchat.cluster.member.net.http_times import parse_http_date, parse_retry_after
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.threaded_tls import FairThreads, TlsRequest
 
 TIME_TO_LIVE = 24 * 3600
 """Seconds for which the push service keeps a message for a browser that is offline."""

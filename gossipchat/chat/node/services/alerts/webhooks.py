@@ -34,7 +34,6 @@ from gossipchat.base.errors import (
     StorageError,
     short_repr,
 )
-from gossipchat.base.room_names import room_name
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import (
@@ -46,22 +45,29 @@ from gossipchat.base.warnings import (
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
-from gossipchat.member.async_utils import CoalescedCall, deferred
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.member.state_files import read_file
-from gossipchat.node.services.alerts.team_webhooks import TeamWebhooks, removal_order
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.node.services.team.host_requests import (
+from gossipchat.chat.node.services.alerts.team_webhooks import (
+    TeamWebhooks,
+    removal_order,
+)
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.node.services.team.host_requests import (
     Asker,
     Done,
     HostRequest,
     HostRequests,
 )
-from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, AnnouncedWebhook
-from gossipchat.team.person import PersonId, PersonKind
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.identity.statements import (
+    MAX_WEBHOOKS_PER_BOT,
+    AnnouncedWebhook,
+)
+from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.member.state_files import read_file
 
 URL_PATH = "hooks/"
 """The path before the secret. It is Mattermost's, which some senders insist on."""

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gossipchat.base.invisible import shorten_file_name
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
 
 _KEY_PURPOSE = b"gossipchat file links 1"
 

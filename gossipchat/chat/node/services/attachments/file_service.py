@@ -32,7 +32,6 @@ from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.system.files import path_exists
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.base.usage import FileUsage
-from gossipchat.chat.core.events import MessagesDiscarded
 from gossipchat.chat.files import events
 from gossipchat.chat.files.config import FilesConfig
 from gossipchat.chat.files.events import DownloadProgress, DownloadStage
@@ -40,26 +39,32 @@ from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import CoalescedCall, Signal, Watchers, deferred
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.attachments.uploads import Upload
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.storage.files.file_records import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.attachments.uploads import Upload
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.protocol.core.events import MessagesDiscarded
+from gossipchat.chat.storage.files.file_records import (
     NoRecord,
     PersistReplicas,
     RecordedFile,
     find_records,
 )
-from gossipchat.storage.files.file_storage import (
+from gossipchat.chat.storage.files.file_storage import (
     DiskFile,
     FileDraft,
     FileRole,
     FileStorage,
 )
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster.member.async_utils import (
+    CoalescedCall,
+    Signal,
+    Watchers,
+    deferred,
+)
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor

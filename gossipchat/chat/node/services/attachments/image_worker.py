@@ -18,7 +18,7 @@ import warnings
 from PIL import ExifTags, Image, ImageOps
 
 from gossipchat.base.system.processes import limit_process
-from gossipchat.node.services.attachments.image_metadata import (
+from gossipchat.chat.node.services.attachments.image_metadata import (
     DamagedImageError,
     without_metadata,
 )

@@ -27,13 +27,13 @@ from gossipchat.chat.model.media_formats import (
     location_error,
     require_removable_metadata,
 )
-from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.storage.files.file_storage import FileDraft, FileStorage
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.files.file_storage import FileDraft, FileStorage
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.cluster.member.net.reactor import INodeReactor
 
 if TYPE_CHECKING:
-    from gossipchat.node.services.attachments.images import ImageProcess
+    from gossipchat.chat.node.services.attachments.images import ImageProcess
 
 T = TypeVar("T")
 
@@ -226,7 +226,7 @@ class Upload:
     ) -> tuple[FileDraft, FileRef, _Preview | None]:
         """Return the file to send for an image, and its preview if one can be made."""
         # Most nodes never need this module, or the subprocess module.
-        from gossipchat.node.services.attachments.images import (
+        from gossipchat.chat.node.services.attachments.images import (
             ImageProcess,
             ImageProcessError,
         )

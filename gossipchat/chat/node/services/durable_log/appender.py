@@ -20,20 +20,20 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import StorageError
-from gossipchat.chat.core.events import (
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.protocol.core.events import (
     BorrowFeed,
     BroadcastsAppended,
     News,
     ReturnFeed,
     StoredBatch,
 )
-from gossipchat.chat.delivery.lease import FeedLease, broadcast_ids
-from gossipchat.gossip.effects import Moment
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.storage.writing.batch_writer import write_broadcasts
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.protocol.delivery.lease import FeedLease, broadcast_ids
+from gossipchat.chat.storage.writing.batch_writer import write_broadcasts
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.effects import Moment
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
 
 
 class BroadcastSource(Protocol):

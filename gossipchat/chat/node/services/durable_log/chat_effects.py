@@ -11,13 +11,13 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.usage import DurationHistogram
-from gossipchat.chat.core import events as chat
 from gossipchat.chat.files import events as files
-from gossipchat.gossip import effects
-from gossipchat.gossip.replication import events as replication
-from gossipchat.member.driver import Driver
-from gossipchat.storage.storage import Storage
-from gossipchat.team.identity.statements import PersistPeople
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.chat.team.identity.statements import PersistPeople
+from gossipchat.cluster import effects
+from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.replication import events as replication
 
 log = Logger()
 

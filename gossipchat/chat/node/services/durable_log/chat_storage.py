@@ -26,54 +26,54 @@ from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.usage import DurationHistogram, FileUsage
 from gossipchat.base.warnings import Problem
-from gossipchat.chat.core.events import AskForReceipts, WriteRequest
 from gossipchat.chat.files.machine import FileTransfers
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.entries import AuthorIntroduction
-from gossipchat.gossip.log.feed import Author
-from gossipchat.gossip.membership.identity import KIND_TAG
-from gossipchat.gossip.membership.member_list import MemberList
-from gossipchat.gossip.replication.allowance import UPTIME_COUNTER, RefusedAuthor
-from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.gossip.transfers.machine import Transfers
-from gossipchat.member.async_utils import call_in_worker, deferred, poll_until
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.data_dir import (
+from gossipchat.chat.node.datadir.default_handle import default_handle
+from gossipchat.chat.node.datadir.hosted_keys import read_hosted_keys
+from gossipchat.chat.node.machines import chat_of, chat_part, files_part
+from gossipchat.chat.node.services.durable_log.chat_effects import ChatEffects
+from gossipchat.chat.node.services.durable_log.maintenance import StorageMaintenance
+from gossipchat.chat.protocol.core.events import AskForReceipts, WriteRequest
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.storage.messages.broadcasts import has_messages_after
+from gossipchat.chat.storage.messages.originals import Keys
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.chat.storage.writing.facts import Fact
+from gossipchat.chat.team.identity.handles import validate_handle
+from gossipchat.chat.team.identity.people import People
+from gossipchat.cluster.log.feed import Author
+from gossipchat.cluster.member.async_utils import call_in_worker, deferred, poll_until
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.data_dir import (
     KV_FILE_COUNTER,
     SpareMemberFile,
     read_encryption_key,
 )
-from gossipchat.member.monitoring.limits import (
+from gossipchat.cluster.member.monitoring.limits import (
     file_warnings,
     limit_warnings,
     refusal_warnings,
     removed_author_warnings,
     retention_warnings,
 )
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.transport import Transport
-from gossipchat.member.running import RunningMember
-from gossipchat.member.saved_state import LogMachines, Remembered, StorageReport
-from gossipchat.member.state_files import StateFiles
-from gossipchat.member.team import TeamMembership
-from gossipchat.node.datadir.default_handle import default_handle
-from gossipchat.node.datadir.hosted_keys import read_hosted_keys
-from gossipchat.node.machines import chat_of, chat_part, files_part
-from gossipchat.node.services.durable_log.chat_effects import ChatEffects
-from gossipchat.node.services.durable_log.maintenance import StorageMaintenance
-from gossipchat.storage.messages.broadcasts import has_messages_after
-from gossipchat.storage.messages.originals import Keys
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.storage import Storage
-from gossipchat.storage.writing.facts import Fact
-from gossipchat.team.identity.handles import validate_handle
-from gossipchat.team.identity.people import People
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.member.saved_state import LogMachines, Remembered, StorageReport
+from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.cluster.membership.identity import KIND_TAG
+from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.replication.allowance import UPTIME_COUNTER, RefusedAuthor
+from gossipchat.cluster.replication.events import FloorRaised
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.transfers import TransferRoutes
+from gossipchat.cluster.transfers.machine import Transfers
 
 if TYPE_CHECKING:
-    from gossipchat.node.team_device import TeamDevice
+    from gossipchat.chat.node.team_device import TeamDevice
 
 log = Logger()
 

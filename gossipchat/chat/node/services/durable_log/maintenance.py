@@ -16,24 +16,24 @@ from twisted.logger import Logger
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.system.files import open_unless_symlink
 from gossipchat.base.types import EntryId, FeedId
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.replication.allowance import UPTIME_COUNTER
-from gossipchat.gossip.replication.events import (
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.chat.storage.engine.database import get_mark, set_mark
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.repair import salvage, salvage_arrivals, write_arrivals
+from gossipchat.chat.storage.storage import Storage
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.ranges import Ranges, span
+from gossipchat.cluster.member.async_utils import call_in_worker
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.peer import Event
+from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.replication.allowance import UPTIME_COUNTER
+from gossipchat.cluster.replication.events import (
     CorruptionFound,
     Salvaged,
     UptimeCounted,
 )
-from gossipchat.member.async_utils import call_in_worker
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.peer import Event
-from gossipchat.storage.config import RetentionConfig
-from gossipchat.storage.engine.database import get_mark, set_mark
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.repair import salvage, salvage_arrivals, write_arrivals
-from gossipchat.storage.storage import Storage
 
 log = Logger("gossipchat")
 

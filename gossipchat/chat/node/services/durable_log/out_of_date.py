@@ -20,13 +20,13 @@ from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
-from gossipchat.gossip.replication.events import CompareLogs
-from gossipchat.member.async_utils import poll_until
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of, team_of
+from gossipchat.chat.node.machines import chat_of, team_of
+from gossipchat.cluster.member.async_utils import poll_until
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.replication.events import CompareLogs
 
 if TYPE_CHECKING:  # A node without chat uses this module, and loads no chat code.
-    from gossipchat.node.services.people.directory import PeopleService
+    from gossipchat.chat.node.services.people.directory import PeopleService
 
 CATCH_UP_TIMEOUT = 5.0
 """Seconds to wait for a neighbor's answer, and for the entries that it offers. A stolen

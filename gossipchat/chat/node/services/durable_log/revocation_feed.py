@@ -4,12 +4,12 @@ from collections.abc import Collection, Set
 
 from gossipchat.base.containers import batched
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import RevokeRequest
 from gossipchat.chat.model.entries import MAX_IDS_PER_REVOCATION
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.people.revocations import RevocationFeed
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.people.revocations import RevocationFeed
+from gossipchat.chat.protocol.core.events import RevokeRequest
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.running import RunningMember
 
 
 class StoredRevocationFeed(RevocationFeed):

@@ -16,12 +16,16 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ParentState, ReplyParent
-from gossipchat.node.services.messaging.groups import Groups
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.storage.messages.scopes import ConversationScope, PartialRoom, Readable
-from gossipchat.storage.reading.unread import is_mention
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.groups import Groups
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.storage.messages.scopes import (
+    ConversationScope,
+    PartialRoom,
+    Readable,
+)
+from gossipchat.chat.storage.reading.unread import is_mention
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
 
 MAX_FORMER_DEVICES = 256
 """Maximum number of a person's former devices that are checked for replies. A reply to

@@ -24,11 +24,11 @@ from gossipchat.base.containers import BoundedDict
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notifier import deserves_notification
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.reading import Reading
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.reading import Reading
+from gossipchat.cluster.member.async_utils import deferred
 
 ATTENTION_SPAN = 60.0
 """Seconds after their last input for which a person is assumed to be at the screen."""

@@ -8,11 +8,11 @@ from typing import Protocol, TypeVar
 
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import Scope
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import Scope
+from gossipchat.cluster.member.async_utils import Unsubscribe
 
 T = TypeVar("T")
 

@@ -12,11 +12,11 @@ from gossipchat.chat.model.conversation import (
     parse_conversation,
 )
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import deferred
 
 NAME_PREFIXES = ("#", "&", "@")
 """The first characters of a public room's, a private room's and a person's name."""

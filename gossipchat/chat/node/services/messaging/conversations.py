@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import GossipChatError, StorageError
+from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -36,29 +37,31 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversation_names import ConversationNames
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.people.choices import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversation_names import ConversationNames
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.people.choices import (
     MARKED_UNREAD,
     NOTIFY,
     OPEN,
     OpenState,
     Target,
 )
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.node.times import iso_time
-from gossipchat.storage.messages.closing import arrival_of, first_arrival_after
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.storage.messages.closing import arrival_of, first_arrival_after
+from gossipchat.chat.storage.messages.conversations import (
     ConversationSummary,
     summarize_conversations,
 )
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import PartialRoom, Readable
-from gossipchat.storage.reading.read_sets import Bookmark, BookmarkKey, save_skippable
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import PartialRoom, Readable
+from gossipchat.chat.storage.reading.read_sets import (
+    Bookmark,
+    BookmarkKey,
+    save_skippable,
+)
+from gossipchat.chat.storage.reading.unread import (
     MAX_COUNT,
     Unread,
     UnreadQuery,
@@ -66,7 +69,13 @@ from gossipchat.storage.reading.unread import (
     update_unread,
     with_bookmark,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import (
+    CoalescedCall,
+    Unsubscribe,
+    Watchers,
+    deferred,
+)
 
 log = Logger()
 

@@ -17,10 +17,10 @@ from gossipchat.chat.model.conversation import (
     is_group,
 )
 from gossipchat.chat.model.room_view import PrivateRoomView
-from gossipchat.member.async_utils import Signal
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import Signal
 
 
 class Groups:

@@ -15,31 +15,35 @@ from gossipchat.base.types import (
     PageBound,
     SortPosition,
 )
-from gossipchat.chat.core.events import Receipt
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, parse_query
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.checked_source import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.checked_source import (
     MAX_PAGE_SIZE,
     CheckedSource,
 )
-from gossipchat.node.services.messaging.conversation_names import ConversationNames
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.amendments import read_message, read_target
-from gossipchat.storage.messages.interleaving import Interleaving
-from gossipchat.storage.messages.pages import read_history, read_pinned
-from gossipchat.storage.messages.reader import Reader, in_display_order
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import Thread
-from gossipchat.storage.messages.search import search
-from gossipchat.storage.messages.written_since import Found, WrittenSince, find_page
-from gossipchat.storage.reading.unread import recent_mentions
-from gossipchat.team.identity.people import People
+from gossipchat.chat.node.services.messaging.conversation_names import ConversationNames
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.protocol.core.events import Receipt
+from gossipchat.chat.storage.messages.amendments import read_message, read_target
+from gossipchat.chat.storage.messages.interleaving import Interleaving
+from gossipchat.chat.storage.messages.pages import read_history, read_pinned
+from gossipchat.chat.storage.messages.reader import Reader, in_display_order
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import Thread
+from gossipchat.chat.storage.messages.search import search
+from gossipchat.chat.storage.messages.written_since import (
+    Found,
+    WrittenSince,
+    find_page,
+)
+from gossipchat.chat.storage.reading.unread import recent_mentions
+from gossipchat.chat.team.identity.people import People
+from gossipchat.cluster.member.async_utils import deferred
 
 
 class PersonHistory:

@@ -7,9 +7,9 @@ from gossipchat.base.invisible import escape_invisible
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.markup.mentions import nicks_in, unknown_nicks
 from gossipchat.chat.model.spans import Mention, Text, walk
-from gossipchat.team.identity.handles import MAX_HANDLE_CHARACTERS
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.handles import MAX_HANDLE_CHARACTERS
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
 
 MAX_LISTED = 3
 

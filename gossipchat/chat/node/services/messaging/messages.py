@@ -18,13 +18,6 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, PageBound
-from gossipchat.chat.core.events import (
-    LocalInput,
-    LocalTyping,
-    Receipt,
-    ReceiptRequest,
-    SendRequest,
-)
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -32,16 +25,23 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import BackfillRequest, Gap
-from gossipchat.member.async_utils import Signal, deferred
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.storage.messages.pages import gaps_in, read_history
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import ConversationScope, Thread
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.protocol.core.events import (
+    LocalInput,
+    LocalTyping,
+    Receipt,
+    ReceiptRequest,
+    SendRequest,
+)
+from gossipchat.chat.storage.messages.pages import gaps_in, read_history
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import ConversationScope, Thread
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.effects import BackfillRequest, Gap
+from gossipchat.cluster.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
 
 BACKFILL_TIMEOUT = 2.0
 """Maximum seconds that ``history`` waits for messages that are missing from a page."""

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import Unsubscribe, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversation_names import ConversationNames
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.people.preferences import MuteTarget, Preferences
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversation_names import ConversationNames
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.people.preferences import MuteTarget, Preferences
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 
 class PersonMutes:

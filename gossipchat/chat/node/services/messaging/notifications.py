@@ -26,25 +26,30 @@ from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.spans import mentioned_people
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.attention import Attention, is_for_person
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.reading import Reading
-from gossipchat.node.services.people.choices import NOTIFY
-from gossipchat.node.services.people.do_not_disturb import DoNotDisturb
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.attention import Attention, is_for_person
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.reading import Reading
+from gossipchat.chat.node.services.people.choices import NOTIFY
+from gossipchat.chat.node.services.people.do_not_disturb import DoNotDisturb
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.reading.unread import (
     UnreadQuery,
     invitations_between,
     is_mention,
     mentioned_by_edits,
     unread_between,
 )
-from gossipchat.team.identity.people import People
+from gossipchat.chat.team.identity.people import People
+from gossipchat.cluster.member.async_utils import (
+    CoalescedCall,
+    Unsubscribe,
+    Watchers,
+    deferred,
+)
 
 log = Logger()
 

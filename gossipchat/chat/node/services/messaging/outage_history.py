@@ -9,20 +9,20 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import format_duration, join_with_and, start_sentence
-from gossipchat.member.monitoring.outages import TOGETHER
-from gossipchat.node.services.messaging.outages import DETECTION_MS
-from gossipchat.node.services.people.server_names import (
+from gossipchat.chat.node.services.messaging.outages import DETECTION_MS
+from gossipchat.chat.node.services.people.server_names import (
     server_names,
     without_key_suffix,
 )
-from gossipchat.storage.reading.outages import (
+from gossipchat.chat.storage.reading.outages import (
     END_OF_TIME,
     Absence,
     AbsenceCause,
     Outage,
 )
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, Person
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, Person
+from gossipchat.cluster.member.monitoring.outages import TOGETHER
 
 TOGETHER_MS = round(1000 * TOGETHER)
 

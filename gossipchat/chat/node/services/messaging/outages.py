@@ -37,18 +37,10 @@ from gossipchat.chat.model.message import (
     ChatMessage,
     MessageChange,
 )
-from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
-from gossipchat.gossip.membership.events import Member
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED
-from gossipchat.member.async_utils import CoalescedCall, Watchers, deferred
-from gossipchat.member.monitoring.flapping import FLAP_COUNT
-from gossipchat.member.monitoring.outages import MemberAbsence
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of, is_server
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.storage.reading.outages import (
+from gossipchat.chat.node.machines import chat_of, is_server
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.storage.reading.outages import (
     END_OF_TIME,
     Absence,
     AbsenceCause,
@@ -56,7 +48,15 @@ from gossipchat.storage.reading.outages import (
     Run,
     write_outages,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
+from gossipchat.cluster.member.async_utils import CoalescedCall, Watchers, deferred
+from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
+from gossipchat.cluster.member.monitoring.outages import MemberAbsence
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED
 
 DETECTION_MS = 30_000
 """Maximum time to notice that a device is unreachable, or that it is back."""

@@ -17,22 +17,21 @@ from gossipchat.base.wording import join_with_and, start_sentence
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.outage_history import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.outage_history import (
     THIS_DEVICE,
     describe_length,
     name_absent,
     nodes_of,
 )
-from gossipchat.node.services.messaging.outages import OutageLog
-from gossipchat.node.services.messaging.reading import Reading
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.reading.outages import (
+from gossipchat.chat.node.services.messaging.outages import OutageLog
+from gossipchat.chat.node.services.messaging.reading import Reading
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.reading.outages import (
     END_OF_TIME,
     Absence,
     DelayedCount,
@@ -44,8 +43,14 @@ from gossipchat.storage.reading.outages import (
     read_outages,
     was_in_use,
 )
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.cluster.member.async_utils import (
+    CoalescedCall,
+    Unsubscribe,
+    Watchers,
+    deferred,
+)
 
 log = Logger()
 

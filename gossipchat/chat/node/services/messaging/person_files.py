@@ -15,15 +15,15 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import Conversation, is_direct
 from gossipchat.chat.model.file_status import FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import Unsubscribe, deferred
-from gossipchat.node.services.attachments.file_service import FileService
-from gossipchat.node.services.attachments.uploads import Upload
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.history import PersonHistory
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.sending import Sending
-from gossipchat.storage.files.file_storage import NoRoomError
-from gossipchat.storage.messages.pages import read_attachments
+from gossipchat.chat.node.services.attachments.file_service import FileService
+from gossipchat.chat.node.services.attachments.uploads import Upload
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.history import PersonHistory
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.sending import Sending
+from gossipchat.chat.storage.files.file_storage import NoRoomError
+from gossipchat.chat.storage.messages.pages import read_attachments
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 MAX_READ_BYTES = 1 << 20
 MAX_LISTED_FILES = 1000

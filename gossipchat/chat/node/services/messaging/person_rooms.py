@@ -7,17 +7,17 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.core.events import PrivateRoomChanged, RuleChanged
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room, is_group
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules, Rule, RuleKey
-from gossipchat.member.async_utils import Unsubscribe, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.checked_source import CheckedSource
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.messaging.sidebar import PersonSidebar
-from gossipchat.storage.messages.conversations import summarize_conversations
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.checked_source import CheckedSource
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.messaging.sidebar import PersonSidebar
+from gossipchat.chat.protocol.core.events import PrivateRoomChanged, RuleChanged
+from gossipchat.chat.storage.messages.conversations import summarize_conversations
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 
 class RoomSummary(Struct, frozen=True, kw_only=True):

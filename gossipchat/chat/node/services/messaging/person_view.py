@@ -7,31 +7,31 @@ from typing import Protocol, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.node.services.attachments.file_service import FileService
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.attention import Attention
-from gossipchat.node.services.messaging.checked_source import CheckedSource
-from gossipchat.node.services.messaging.conversation_names import ConversationNames
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.history import PersonHistory
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.mutes import PersonMutes
-from gossipchat.node.services.messaging.notifications import PersonNotifications
-from gossipchat.node.services.messaging.outages import OutageLog
-from gossipchat.node.services.messaging.partition_notices import PersonPartitions
-from gossipchat.node.services.messaging.person_files import PersonFiles
-from gossipchat.node.services.messaging.person_rooms import PersonRooms
-from gossipchat.node.services.messaging.reading import Reading
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.messaging.sending import Sending
-from gossipchat.node.services.messaging.sidebar import PersonSidebar
-from gossipchat.node.services.messaging.streams import PersonStreams
-from gossipchat.node.services.messaging.threads import PersonThreads
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.do_not_disturb import DoNotDisturb
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.team.person import Person
+from gossipchat.chat.node.services.attachments.file_service import FileService
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.attention import Attention
+from gossipchat.chat.node.services.messaging.checked_source import CheckedSource
+from gossipchat.chat.node.services.messaging.conversation_names import ConversationNames
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.history import PersonHistory
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.mutes import PersonMutes
+from gossipchat.chat.node.services.messaging.notifications import PersonNotifications
+from gossipchat.chat.node.services.messaging.outages import OutageLog
+from gossipchat.chat.node.services.messaging.partition_notices import PersonPartitions
+from gossipchat.chat.node.services.messaging.person_files import PersonFiles
+from gossipchat.chat.node.services.messaging.person_rooms import PersonRooms
+from gossipchat.chat.node.services.messaging.reading import Reading
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.messaging.sending import Sending
+from gossipchat.chat.node.services.messaging.sidebar import PersonSidebar
+from gossipchat.chat.node.services.messaging.streams import PersonStreams
+from gossipchat.chat.node.services.messaging.threads import PersonThreads
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.do_not_disturb import DoNotDisturb
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.team.person import Person
+from gossipchat.cluster.member.async_utils import Unsubscribe
 
 T = TypeVar("T")
 

@@ -18,26 +18,27 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import MAX_SEQ, SortPosition
-from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.bodies import Written
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.people.choices import MARKED_UNREAD, MAX_MARKED_UNREAD
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.conversations import last_arrival
-from gossipchat.storage.messages.reader import Reader, in_display_order
-from gossipchat.storage.messages.rows import Level
-from gossipchat.storage.messages.scopes import PartialRoom, Thread
-from gossipchat.storage.messages.threads import thread_key
-from gossipchat.storage.reading import read_sets
-from gossipchat.storage.reading.read_ranges import ranges_covering
-from gossipchat.storage.reading.read_sets import Bookmark
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.people.choices import (
+    MARKED_UNREAD,
+    MAX_MARKED_UNREAD,
+)
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.protocol.core.shared_items import Following, ReadRange
+from gossipchat.chat.storage.messages.conversations import last_arrival
+from gossipchat.chat.storage.messages.reader import Reader, in_display_order
+from gossipchat.chat.storage.messages.rows import Level
+from gossipchat.chat.storage.messages.scopes import PartialRoom, Thread
+from gossipchat.chat.storage.messages.threads import thread_key
+from gossipchat.chat.storage.reading import read_sets
+from gossipchat.chat.storage.reading.read_ranges import ranges_covering
+from gossipchat.chat.storage.reading.read_sets import Bookmark
+from gossipchat.chat.storage.reading.unread import (
     Survey,
     UnreadQuery,
     all_marked_messages,
@@ -48,6 +49,8 @@ from gossipchat.storage.reading.unread import (
     unread_with_numbers,
     with_bookmark,
 )
+from gossipchat.cluster.log.ranges import Ranges, span
+from gossipchat.cluster.member.async_utils import deferred
 
 T = TypeVar("T")
 

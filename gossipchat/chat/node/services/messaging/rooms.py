@@ -19,10 +19,7 @@ from gossipchat.base.errors import (
     GossipChatError,
     RefusedError,
 )
-from gossipchat.base.room_names import RoomName, new_private_room_name
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core import events
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     Invitation,
     Join,
@@ -36,26 +33,29 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import LOBBY, PrivateRoom, PublicRoom, Room
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
-from gossipchat.chat.private_rooms.room_actions import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.durable_log.out_of_date import (
+    catch_up,
+    describe_discarding,
+)
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.protocol.core import events
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.protocol.private_rooms.room_actions import (
     are_alike,
     changes_members,
     is_addition,
 )
-from gossipchat.member.async_utils import Signal, deferred
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.durable_log.out_of_date import (
-    catch_up,
-    describe_discarding,
-)
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.room_names import RoomName, new_private_room_name
+from gossipchat.chat.storage.messages.conversations import (
     count_room_members,
     read_topic,
     summarize_conversations,
 )
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.running import RunningMember
 
 
 class _Addition(NamedTuple):

@@ -11,7 +11,6 @@ from twisted.python.failure import Failure
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import NOTICEABLE_DELAY_MS, EntryId, Reference
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     WITHDRAWAL,
@@ -40,22 +39,25 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.entries import MAX_TOKEN_CHARACTERS, MAX_WAITED_MS
 from gossipchat.chat.model.markup.mentions import has_at_sign
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.checked_source import CheckedSource
-from gossipchat.node.services.messaging.history import PersonHistory
-from gossipchat.node.services.messaging.mention_warnings import describe_missed_mentions
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.messaging.threads import PersonThreads
-from gossipchat.storage.messages.amendments import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.checked_source import CheckedSource
+from gossipchat.chat.node.services.messaging.history import PersonHistory
+from gossipchat.chat.node.services.messaging.mention_warnings import (
+    describe_missed_mentions,
+)
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.messaging.threads import PersonThreads
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.storage.messages.amendments import (
     MAX_EMOJI,
     MAX_REACTIONS,
     may_be_full_of_reactions,
     reactions_by,
 )
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import deferred
 
 MAX_PENDING_WAITS = 256
 

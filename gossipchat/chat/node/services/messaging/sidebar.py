@@ -8,17 +8,17 @@ from typing import TypeVar
 
 from gossipchat.base.errors import StorageError
 from gossipchat.chat.model.conversation import Conversation, NotifyLevel, PublicRoom
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.checked_source import CheckedSource
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.people.choices import NOTIFY, OPEN, Choice, OpenState
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.closing import newest_order_key
-from gossipchat.storage.messages.conversations import last_arrival
-from gossipchat.storage.reading.read_sets import save_closing
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.checked_source import CheckedSource
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.people.choices import NOTIFY, OPEN, Choice, OpenState
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.storage.messages.closing import newest_order_key
+from gossipchat.chat.storage.messages.conversations import last_arrival
+from gossipchat.chat.storage.reading.read_sets import save_closing
+from gossipchat.cluster.member.async_utils import deferred
 
 T = TypeVar("T")
 

@@ -8,26 +8,30 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat.chat.core.events import DeliverNews, PersonTyping, ReceiptChanged
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
-from gossipchat.member.async_utils import Unsubscribe, deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.checked_source import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.checked_source import (
     MAX_PAGE_SIZE,
     CheckedSource,
 )
-from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.pages import (
+from gossipchat.chat.node.services.messaging.rooms import RoomService
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.protocol.core.events import (
+    DeliverNews,
+    PersonTyping,
+    ReceiptChanged,
+)
+from gossipchat.chat.storage.messages.pages import (
     find_resume_position,
     find_stream_position,
     read_expiries,
     read_messages,
     read_news,
 )
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import Scope
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import Scope
+from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 Position = TypeVar("Position", int, StreamPosition)
 

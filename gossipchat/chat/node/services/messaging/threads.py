@@ -9,19 +9,19 @@ from gossipchat.base.types import EntryId
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ThreadSummary
-from gossipchat.member.async_utils import deferred
-from gossipchat.node.services.messaging.access import Access
-from gossipchat.node.services.messaging.conversations import ConversationList
-from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.storage.messages.amendments import read_message, summarize_thread
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import Thread
-from gossipchat.storage.messages.threads import (
+from gossipchat.chat.node.services.messaging.access import Access
+from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.messages import MessageService
+from gossipchat.chat.storage.messages.amendments import read_message, summarize_thread
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import Thread
+from gossipchat.chat.storage.messages.threads import (
     find_thread,
     is_followed,
     recent_threads,
     thread_of,
 )
+from gossipchat.cluster.member.async_utils import deferred
 
 
 class ListedThread(Struct, frozen=True, kw_only=True):

@@ -32,13 +32,13 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
-from gossipchat.member.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.member.state_files import StateFiles, read_file
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.team.identity.local_names import IS_A_SERVER
-from gossipchat.team.joining.typed_text import decode_typed, encode_typed
-from gossipchat.team.person import PersonId, PersonKind
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.team.identity.local_names import IS_A_SERVER
+from gossipchat.chat.team.joining.typed_text import decode_typed, encode_typed
+from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.cluster.member.state_files import StateFiles, read_file
 
 SessionId = NewType("SessionId", str)
 """Identifies a session in lists and revocations. It is not a secret."""

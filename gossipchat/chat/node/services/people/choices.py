@@ -20,9 +20,7 @@ from msgspec import Meta, Struct, msgpack
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MIB
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.system.data_files import CHOICES_FILE
-from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -32,12 +30,14 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.gossip.log.clock import COUNTER_BITS, OrderClock, clamp_to_plausible
-from gossipchat.member.async_utils import Watchers
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.state_files import StateFiles
-from gossipchat.team.identity.handles import ID_PATTERN
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.shared_items import HeldItem, ItemKind, SharedItem
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.identity.handles import ID_PATTERN
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.clock import COUNTER_BITS, OrderClock, clamp_to_plausible
+from gossipchat.cluster.member.async_utils import Watchers
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.state_files import StateFiles
 
 T = TypeVar("T")
 

@@ -20,14 +20,13 @@ from gossipchat.chat.model.presence_types import (
     SessionsChanged,
     SessionState,
 )
-from gossipchat.member.async_utils import Unsubscribe, Watchers
-from gossipchat.node.services.people.server_names import server_names
-from gossipchat.team.identity.statements import (
+from gossipchat.chat.node.services.people.server_names import server_names
+from gossipchat.chat.team.identity.statements import (
     AnnouncedWebhook,
     PersistPeople,
     ServerProfile,
 )
-from gossipchat.team.person import (
+from gossipchat.chat.team.person import (
     OWNER,
     AccountId,
     Person,
@@ -36,9 +35,10 @@ from gossipchat.team.person import (
     PersonKind,
     ServerChanged,
 )
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 
 if TYPE_CHECKING:
-    from gossipchat.chat.machine import Chat
+    from gossipchat.chat.protocol.machine import Chat
 
 Watchable = TypeVar("Watchable", PersonChanged, ServerChanged, Presence)
 

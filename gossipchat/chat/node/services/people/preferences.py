@@ -12,18 +12,18 @@ from pathlib import Path
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import CHOICES_FILE
-from gossipchat.chat.core.shared_items import HeldItem
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.member.state_files import StateFiles
-from gossipchat.node.services.people.choices import (
+from gossipchat.chat.node.services.people.choices import (
     MUTED,
     Choices,
     ReadableRooms,
     Subjects,
     Target,
 )
-from gossipchat.storage.reading.read_sets import BookmarkKey
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.shared_items import HeldItem
+from gossipchat.chat.storage.reading.read_sets import BookmarkKey
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.state_files import StateFiles
 
 MAX_MUTED = 1000
 

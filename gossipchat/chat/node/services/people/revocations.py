@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import STATE_UNSAVED, Problem
-from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.cluster.member.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
 

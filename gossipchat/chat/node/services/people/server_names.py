@@ -4,10 +4,10 @@ from collections import Counter
 from functools import lru_cache
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.member.bootstrap import key_suffix
-from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
-from gossipchat.team.identity.people import People
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.handles import SUFFIX_SEPARATOR
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.bootstrap import key_suffix
 
 SUFFIX_DIGITS = 6
 """Number of ID digits that tell two servers with the same name apart."""

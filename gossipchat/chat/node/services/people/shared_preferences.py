@@ -1,10 +1,10 @@
 """
 Keep a person's ``Preferences`` the same on all of their devices.
 
-``chat.devices.handovers`` carries encrypted name-value pairs between the devices. This
-module hands it the person's ``Choices`` and the unshared part of their read sets. Both
-are sent until every device is known to have them, so what a crash interrupted is sent
-at the next start.
+``protocol.devices.handovers`` carries encrypted name-value pairs between the devices.
+This module hands it the person's ``Choices`` and the unshared part of their read sets.
+Both are sent until every device is known to have them, so what a crash interrupted is
+sent at the next start.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.base.errors import GossipChatError, short_repr
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import KEYS_AWAITED, REMOVAL_UNDONE, Problem
-from gossipchat.chat.core.events import (
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.node.services.people.preferences import Preferences
+from gossipchat.chat.protocol.core.events import (
     ChoicesShared,
     PreferencesChanged,
     SharePreferences,
 )
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.protocol.core.shared_items import (
     MAX_NAME_BYTES,
     HeldItem,
     ReadPage,
     SharedItem,
 )
-from gossipchat.chat.model.conversation import Conversation
-from gossipchat.member.async_utils import CoalescedCall, deferred
-from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.reading.read_sets import set_devices, unshared_pages
-from gossipchat.team.person import PersonId
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.reading.read_sets import set_devices, unshared_pages
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 
 if TYPE_CHECKING:
-    from gossipchat.chat.machine import Chat
+    from gossipchat.chat.protocol.machine import Chat
 
 SHARE_DELAY = 0.3
 """Seconds for which local changes are collected before they are shared."""

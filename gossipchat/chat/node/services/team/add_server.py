@@ -2,7 +2,7 @@
 Add a server to the team, as an admin.
 
 This node opens every connection, so it can be behind NAT. See
-``gossipchat.team.joining.join_messages`` for the protocol.
+``gossipchat.chat.team.joining.join_messages`` for the protocol.
 """
 
 import os
@@ -11,13 +11,10 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import DecodeError, PeerError, RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery
-from gossipchat.member.net.joins import send_invite_query
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import find_team, team_of
-from gossipchat.team.joining.inviter import Inviter
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.node.machines import find_team, team_of
+from gossipchat.chat.team.joining.inviter import Inviter
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     JoinApplication,
     JoinApproval,
@@ -30,9 +27,12 @@ from gossipchat.team.joining.join_messages import (
     ServerRequest,
     ServerResponse,
 )
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import TeamRank
-from gossipchat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.chat.team.sync.events import AddStatementsRequest
+from gossipchat.cluster.member.net.joins import send_invite_query
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.wire.frames import InviteDelivery, InviteQuery
 
 REQUEST_TIMEOUT = 8.0
 

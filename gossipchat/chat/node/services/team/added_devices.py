@@ -6,12 +6,12 @@ from typing import NamedTuple
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.team.roster_text import RosterText
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.team.roster_text import RosterText
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.member.net.connections import wall_ms
 
 SHOWN_FOR_MS = 3 * 86_400_000
 """Long enough for a weekend. It counts from when this node learned of the device."""

@@ -2,9 +2,9 @@
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import find_team
-from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.chat.node.machines import find_team
+from gossipchat.chat.team.admission_mode import AdmissionMode
+from gossipchat.cluster.member.running import RunningMember
 
 
 def admission_mode_of(member: RunningMember) -> AdmissionMode:

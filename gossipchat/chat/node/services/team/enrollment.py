@@ -40,68 +40,71 @@ from gossipchat.base.system.data_files import (
     DataFile,
 )
 from gossipchat.base.types import DEFAULT_PORT, Address, AuthorKey, split_host_port
-from gossipchat.member.async_utils import Signal, deferred
-from gossipchat.member.bootstrap import key_suffix
-from gossipchat.member.config.settings import (
-    ALL_INTERFACES,
-    NodeSettings,
-    is_loopback,
+from gossipchat.chat.node.datadir.data_switch import (
+    commit_switch,
+    next_former_directory,
 )
-from gossipchat.member.data_dir import Identity, read_encryption_key
-from gossipchat.member.net.addresses import canonical_ip
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.running import RunningMember
-from gossipchat.node.datadir.data_switch import commit_switch, next_former_directory
-from gossipchat.node.datadir.default_handle import (
+from gossipchat.chat.node.datadir.default_handle import (
     default_handle,
     login_handle,
     personal_login,
 )
-from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.node.datadir.team_files import encode_team
-from gossipchat.node.machines import find_team, team_of
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.node.services.team.cluster_kind import (
+from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.chat.node.datadir.team_files import encode_team
+from gossipchat.chat.node.machines import find_team, team_of
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.node.services.team.cluster_kind import (
     admission_mode_of,
     refuse_on_new_server,
     refuse_with_live_keys,
 )
-from gossipchat.node.services.team.join_client import JoinClient
-from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.identity.handles import (
+from gossipchat.chat.node.services.team.join_client import JoinClient
+from gossipchat.chat.team.admission_mode import AdmissionMode
+from gossipchat.chat.team.identity.handles import (
     suggest_handle,
     validate_display_name,
     validate_handle,
 )
-from gossipchat.team.joining.inviter import describe_computer
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.inviter import describe_computer
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.join_messages import (
     JoinApproval,
     JoinOffer,
     derive_device_key,
     derive_encryption_key,
 )
-from gossipchat.team.joining.joiner import (
+from gossipchat.chat.team.joining.joiner import (
     apply_to_join,
     found_team,
     inquire,
     verify_approval,
 )
-from gossipchat.team.person import OWNER, PersonId, person_id
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.roster.statements import (
     MAX_NAME_CHARACTERS,
     TeamRank,
     public_key_of,
 )
+from gossipchat.cluster.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.bootstrap import key_suffix
+from gossipchat.cluster.member.config.settings import (
+    ALL_INTERFACES,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.cluster.member.data_dir import Identity, read_encryption_key
+from gossipchat.cluster.member.net.addresses import canonical_ip
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:
     # A node without chat can join a team too, and does not load these.
-    from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-    from gossipchat.node.services.people.accounts import Accounts
-    from gossipchat.node.services.people.directory import PeopleService
-    from gossipchat.node.services.team.host import Host
-    from gossipchat.node.services.team.host_requests import HostRequests
-    from gossipchat.node.services.team.team_admin import TeamAdmin
+    from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+    from gossipchat.chat.node.services.people.accounts import Accounts
+    from gossipchat.chat.node.services.people.directory import PeopleService
+    from gossipchat.chat.node.services.team.host import Host
+    from gossipchat.chat.node.services.team.host_requests import HostRequests
+    from gossipchat.chat.node.services.team.team_admin import TeamAdmin
 
 SHARED_KEY_CLUSTER = (
     "this node is in a shared-key cluster, which cannot become part of a team; use a"
@@ -537,7 +540,7 @@ class Enrollment:
 
 def _newcomer_files(person: PersonId, order_key: int) -> dict[DataFile, object]:
     # A node without chat does not load this module.
-    from gossipchat.node.services.people.choices import newcomer_choices
+    from gossipchat.chat.node.services.people.choices import newcomer_choices
 
     return {CHOICES_FILE.named(person): newcomer_choices(person, wall_ms(), order_key)}
 

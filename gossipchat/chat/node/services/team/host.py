@@ -17,29 +17,29 @@ from twisted.logger import Logger
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import AddHostedDevice
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.wire.frames import Key
-from gossipchat.member.async_utils import deferred, poll_until
-from gossipchat.member.running import RunningMember
-from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.people.accounts import Accounts
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.revocations import remote_creator
-from gossipchat.node.services.team.host_requests import (
+from gossipchat.chat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.people.accounts import Accounts
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.revocations import remote_creator
+from gossipchat.chat.node.services.team.host_requests import (
     Asker,
     Done,
     HostRequest,
     HostRequests,
 )
-from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.node.web_access import WebAccess
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.person import CheckedPersonId, Person, PersonId
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import DeviceProof
+from gossipchat.chat.node.services.team.invites import InviteManager
+from gossipchat.chat.node.web_access import WebAccess
+from gossipchat.chat.protocol.core.events import AddHostedDevice
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.person import CheckedPersonId, Person, PersonId
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import DeviceProof
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.member.async_utils import deferred, poll_until
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.wire.frames import Key
 
 log = Logger()
 

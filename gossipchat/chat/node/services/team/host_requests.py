@@ -27,14 +27,14 @@ from gossipchat.base.errors import DecodeError, GossipChatError, RefusedError
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.entries import Bytes32, try_decode
-from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.wire.frames import Key
-from gossipchat.member.async_utils import Signal, deferred
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.team.encryption_keys import seal
-from gossipchat.team.person import PersonId
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.team.encryption_keys import seal
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.cluster.member.async_utils import Signal, deferred
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.wire.frames import Key
 
 Response = TypeVar("Response")
 Request = TypeVar("Request", bound="HostRequest[Any]")

@@ -15,11 +15,11 @@ from gossipchat.base.errors import (
     RefusedError,
 )
 from gossipchat.base.types import AuthorKey
-from gossipchat.member.async_utils import deferred, poll_until
-from gossipchat.member.running import RunningMember
-from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.team.host import (
+from gossipchat.chat.node.services.durable_log.out_of_date import (
+    catch_up_before_linking,
+)
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.team.host import (
     PATIENCE,
     AwaitErasure,
     CreateLink,
@@ -30,20 +30,22 @@ from gossipchat.node.services.team.host import (
     Welcome,
     require_phone_only,
 )
-from gossipchat.node.services.team.host_requests import HostRequests
-from gossipchat.node.services.team.servers import Servers
-from gossipchat.node.services.team.team_admin import TeamAdmin
-from gossipchat.team.identity.handles import validate_display_name, validate_handle
-from gossipchat.team.joining.inviter import is_handle_taken
-from gossipchat.team.person import Person, PersonId
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.node.services.team.host_requests import HostRequests
+from gossipchat.chat.node.services.team.servers import Servers
+from gossipchat.chat.node.services.team.team_admin import TeamAdmin
+from gossipchat.chat.team.identity.handles import validate_display_name, validate_handle
+from gossipchat.chat.team.joining.inviter import is_handle_taken
+from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,
     DeviceProof,
     TeamRank,
     endorse_device,
 )
+from gossipchat.cluster.member.async_utils import deferred, poll_until
+from gossipchat.cluster.member.running import RunningMember
 
 CONSENT = (
     "So that your phone works while your computer is off, the server {host} will hold"

@@ -27,33 +27,25 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.types import Address, AuthorKey, split_host_port
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import IPV6_TAG
-from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
-from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.config.settings import is_loopback
-from gossipchat.member.net.addresses import canonical_ip, external_addresses
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.net.discovery import invite_keyring
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import is_server, team_of
-from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
-from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.node.services.team.cluster_kind import (
+from gossipchat.chat.node.machines import is_server, team_of
+from gossipchat.chat.node.services.durable_log.out_of_date import (
+    catch_up_before_linking,
+)
+from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.node.services.team.cluster_kind import (
     admission_mode_of,
     refuse_on_new_server,
 )
-from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.joining.inviter import Inviter, IssuedInvite
-from gossipchat.team.joining.join_code import (
+from gossipchat.chat.team.admission_mode import AdmissionMode
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.joining.inviter import Inviter, IssuedInvite
+from gossipchat.chat.team.joining.join_code import (
     MAX_CODE_ADDRESSES,
     SECRET_BYTES,
     JoinCode,
     fingerprint_of,
 )
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
     InviterMessage,
@@ -63,9 +55,19 @@ from gossipchat.team.joining.join_messages import (
     JoinInquiry,
     JoinOffer,
 )
-from gossipchat.team.person import Person, PersonId
-from gossipchat.team.roster.statements import DeviceProof, RosterStatement
-from gossipchat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.chat.team.roster.statements import DeviceProof, RosterStatement
+from gossipchat.chat.team.sync.events import AddStatementsRequest
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.cluster.member.net.addresses import canonical_ip, external_addresses
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.net.discovery import invite_keyring
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import IPV6_TAG
+from gossipchat.cluster.wire.frames import MAX_INVITE_REPLY_BYTES
+from gossipchat.cluster.wire.keyring import KeyRing
 
 log = Logger()
 

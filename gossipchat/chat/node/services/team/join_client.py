@@ -13,19 +13,19 @@ from twisted.logger import Logger
 from gossipchat.base.backoff import backoff
 from gossipchat.base.errors import DecodeError, PeerError, RefusedError
 from gossipchat.base.types import Address
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.member.net.addresses import ANY_ADDRESS, external_addresses
-from gossipchat.member.net.connections import NetContext
-from gossipchat.member.net.discovery import search_for_inviter
-from gossipchat.member.net.joins import send_invite_query
-from gossipchat.team.joining.join_code import MAX_CODE_ADDRESSES, JoinCode
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_code import MAX_CODE_ADDRESSES, JoinCode
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     InviterMessage,
     JoinDenial,
     JoinerMessage,
     JoinExchange,
 )
+from gossipchat.cluster.member.net.addresses import ANY_ADDRESS, external_addresses
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.member.net.discovery import search_for_inviter
+from gossipchat.cluster.member.net.joins import send_invite_query
+from gossipchat.cluster.wire.frames import InviteDelivery, InviteQuery, InviteReply
 
 log = Logger()
 

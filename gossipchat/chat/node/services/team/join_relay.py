@@ -21,13 +21,13 @@ from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import PeerError
 from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import InviteFrameReceived
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.net.joins import send_invite_query
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import team_of
-from gossipchat.team.joining.join_code import fingerprint_of
+from gossipchat.chat.node.machines import team_of
+from gossipchat.chat.team.joining.join_code import fingerprint_of
+from gossipchat.cluster.effects import InviteFrameReceived
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.net.joins import send_invite_query
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.wire.frames import InviteDelivery, InviteQuery, InviteReply
 
 log = Logger()
 

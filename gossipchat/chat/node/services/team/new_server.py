@@ -1,8 +1,8 @@
 """
 Wait, as a new server, for an admin's node to connect and add it to a team.
 
-See ``gossipchat.team.joining.join_messages`` for the protocol. The code exists only in
-memory, so every start until the server has joined prints a new one.
+See ``gossipchat.chat.team.joining.join_messages`` for the protocol. The code exists
+only in memory, so every start until the server has joined prints a new one.
 """
 
 import os
@@ -12,27 +12,21 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
-from gossipchat.gossip.wire.frames import (
-    MAX_FIRST_FRAME_BYTES,
-    MAX_FRAME_BYTES,
-    InviteDelivery,
-    InviteQuery,
-    InviteReply,
-)
-from gossipchat.member.async_utils import deferred
-from gossipchat.member.data_dir import Identity, read_encryption_key
-from gossipchat.member.running import RunningMember
-from gossipchat.node.datadir.data_switch import commit_switch
-from gossipchat.node.datadir.team_files import encode_team
-from gossipchat.node.services.team.enrollment import Restart
-from gossipchat.node.services.team.join_relay import (
+from gossipchat.chat.node.datadir.data_switch import commit_switch
+from gossipchat.chat.node.datadir.team_files import encode_team
+from gossipchat.chat.node.services.team.enrollment import Restart
+from gossipchat.chat.node.services.team.join_relay import (
     MEMBER_RATE,
     STRANGER_RATE,
     RequestLimiter,
 )
-from gossipchat.team.identity.handles import suggest_handle
-from gossipchat.team.joining.join_code import SECRET_BYTES, JoinCode, fingerprint_of
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.identity.handles import suggest_handle
+from gossipchat.chat.team.joining.join_code import (
+    SECRET_BYTES,
+    JoinCode,
+    fingerprint_of,
+)
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
     JoinDenial,
@@ -40,7 +34,17 @@ from gossipchat.team.joining.join_messages import (
     ServerJoined,
     ServerResponse,
 )
-from gossipchat.team.joining.joiner import apply_to_join, verify_approval
+from gossipchat.chat.team.joining.joiner import apply_to_join, verify_approval
+from gossipchat.cluster.member.async_utils import deferred
+from gossipchat.cluster.member.data_dir import Identity, read_encryption_key
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.wire.frames import (
+    MAX_FIRST_FRAME_BYTES,
+    MAX_FRAME_BYTES,
+    InviteDelivery,
+    InviteQuery,
+    InviteReply,
+)
 
 log = Logger()
 

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import join_with_and
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.team.identity.handles import validate_handle
-from gossipchat.team.person import PersonId, PersonKind
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.team.identity.handles import validate_handle
+from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     RosterGrant,
     RosterStatement,

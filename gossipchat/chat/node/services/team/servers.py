@@ -20,27 +20,30 @@ from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import Address, AuthorKey, split_host_port
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
-from gossipchat.gossip.membership.events import Member, TagsRequest
-from gossipchat.gossip.membership.identity import IPV6_TAG, STORAGE_TAG
-from gossipchat.member.bootstrap import key_suffix
-from gossipchat.member.config.options import HostPort, parse_web_url
-from gossipchat.member.net.addresses import (
-    ANY_ADDRESS,
-    DOCUMENTATION_ADDRESSES,
-    source_address_for,
+from gossipchat.chat.node.machines import find_team
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.people.server_names import (
+    server_names,
+    with_id_suffix,
 )
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import find_team
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.people.server_names import server_names, with_id_suffix
-from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
-from gossipchat.team.identity.statements import (
+from gossipchat.chat.team.identity.handles import SUFFIX_SEPARATOR
+from gossipchat.chat.team.identity.statements import (
     MAX_FAILING_PUSH,
     MAX_SERVER_TEXT_CHARACTERS,
     MAX_SERVER_WARNINGS,
     ServerProfile,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.member.bootstrap import key_suffix
+from gossipchat.cluster.member.config.options import HostPort, parse_web_url
+from gossipchat.cluster.member.net.addresses import (
+    ANY_ADDRESS,
+    DOCUMENTATION_ADDRESSES,
+    source_address_for,
+)
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.membership.events import Member, TagsRequest
+from gossipchat.cluster.membership.identity import IPV6_TAG, STORAGE_TAG
 
 ANNOUNCE_INTERVAL = 2.0
 """Seconds between a server's checks that its profile is up to date."""

@@ -1,13 +1,17 @@
 """The services with which a node invites to a team, or joins or leaves one."""
 
-from gossipchat.gossip.effects import InviteFrameReceived
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.running import RunningMember
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.people.revocations import RevocationFeed, Revocations
-from gossipchat.node.services.team.enrollment import Enrollment, OwnerServices, Restart
-from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.node.services.team.join_relay import JoinRelay
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.people.revocations import RevocationFeed, Revocations
+from gossipchat.chat.node.services.team.enrollment import (
+    Enrollment,
+    OwnerServices,
+    Restart,
+)
+from gossipchat.chat.node.services.team.invites import InviteManager
+from gossipchat.chat.node.services.team.join_relay import JoinRelay
+from gossipchat.cluster.effects import InviteFrameReceived
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.running import RunningMember
 
 
 class TeamServices:

@@ -1,7 +1,7 @@
 """
 Administer a team from a running node: removals, roles, primary devices and ownership.
 
-The rules are in ``gossipchat.team.roster``. This module supplies the node's keys
+The rules are in ``gossipchat.chat.team.roster``. This module supplies the node's keys
 and logs to them, publishes the result, and tracks what needs an admin's attention.
 """
 
@@ -25,36 +25,28 @@ from gossipchat.base.errors import (
 from gossipchat.base.system.data_files import DISMISSED_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
-from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.member.async_utils import (
-    Unsubscribe,
-    Watchers,
-    call_in_worker,
-    deferred,
-    poll_until,
+from gossipchat.chat.node.datadir.recovery_key import (
+    parse_recovery_key,
+    recovery_key_path,
 )
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.running import RunningMember
-from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.durable_log.out_of_date import (
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.durable_log.out_of_date import (
     catch_up,
     describe_discarding,
     describe_unreachable,
 )
-from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.team.removal_text import (
+from gossipchat.chat.node.services.people.directory import PeopleService
+from gossipchat.chat.node.services.team.removal_text import (
     describe_consequences,
     describe_sign_ins,
     describe_stranded,
     may_have_webhooks,
 )
-from gossipchat.node.services.team.roster_text import RosterText
-from gossipchat.team.person import PersonId, Role
-from gossipchat.team.roster.changes import CutoffsTooLargeError, sign_device_list
-from gossipchat.team.roster.edits import (
+from gossipchat.chat.node.services.team.roster_text import RosterText
+from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.chat.team.roster.changes import CutoffsTooLargeError, sign_device_list
+from gossipchat.chat.team.roster.edits import (
     NotPermittedError,
     NotPrimaryDeviceError,
     RosterEdit,
@@ -62,16 +54,27 @@ from gossipchat.team.roster.edits import (
     unmet_intent,
     void_in_fair_order,
 )
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     RosterStatement,
     StatementId,
     TeamRank,
     public_key_of,
 )
-from gossipchat.team.sync.events import AddStatementsRequest
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.chat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.log.chains import CutoffTip, cutoff_tips
+from gossipchat.cluster.member.async_utils import (
+    Unsubscribe,
+    Watchers,
+    call_in_worker,
+    deferred,
+    poll_until,
+)
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.replication.machine import Replication
 
 MAX_REPORTS = 20
 """Maximum number of overruled roster changes that are reported to the user at a

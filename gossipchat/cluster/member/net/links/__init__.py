@@ -12,8 +12,9 @@ A link goes through three stages, of which the first two are in ``handshake``:
    The dialer goes first, so a client without the key never receives anything that was
    derived from it. In a team, the frame proves knowledge of the team's ID instead. The
    peer then remains subject to the limits for unauthenticated connections until
-   ``gossipchat.team.admission`` has found it on the roster. Outside a team, the frame
-   or its rejection also says which keys were removed, in case the peer still has one.
+   ``gossipchat.chat.team.admission`` has found it on the roster. Outside a team, the
+   frame or its rejection also says which keys were removed, in case the peer still has
+   one.
 3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
    reason. ``scheduler`` paces reading, and ``Link.send`` paces writing.
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from math import inf
 
-from gossipchat.gossip.wire.frames import Clock
-from gossipchat.member.net.connections import NetContext
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.wire.frames import Clock
 
 MAX_CLOCK_ROUND_TRIP = 2.0
 """Maximum round-trip time, in seconds, for a clock measurement to be accepted."""

@@ -15,16 +15,16 @@ from zope.interface import implementer
 
 from gossipchat.base.errors import DecodeError, PeerError, short_repr
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.member.net.connections import NetContext, team_key
+from gossipchat.cluster.member.net.tls_screen import LINK_CIPHER_SUITE, LinkScreen
+from gossipchat.cluster.member.net.trust import EXPLANATIONS
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.wire.frames import (
     MAX_FIRST_FRAME_BYTES,
     Close,
     Hello,
     take_frame,
 )
-from gossipchat.member.net.connections import NetContext, team_key
-from gossipchat.member.net.tls_screen import LINK_CIPHER_SUITE, LinkScreen
-from gossipchat.member.net.trust import EXPLANATIONS
 
 LINK_VERSION = 9
 """The version of the link protocol, which is sent in the hello frame."""

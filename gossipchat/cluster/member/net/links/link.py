@@ -24,8 +24,29 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.sockets import limit_unsent_bytes
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.member.net import delivery
+from gossipchat.cluster.member.net.connections import (
+    ClockOffsetMeasured,
+    NetContext,
+    TcpConnection,
+    limit_read_size,
+)
+from gossipchat.cluster.member.net.delivery import (
+    AckMonitor,
+    DeliveryMonitor,
+    KernelMonitor,
+)
+from gossipchat.cluster.member.net.links.clocks import ClockComparison
+from gossipchat.cluster.member.net.links.handshake import (
+    LinkHandshake,
+    SharedTlsContext,
+)
+from gossipchat.cluster.member.net.proxy import ConnectionRace
+from gossipchat.cluster.member.net.tls import LimitedTLSProtocol
+from gossipchat.cluster.member.net.tls_screen import LinkScreen
+from gossipchat.cluster.member.net.trust import TrustRefusal
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.wire.frames import (
     LENGTH_BYTES,
     MAX_EVIDENCE_BYTES,
     Clock,
@@ -36,23 +57,6 @@ from gossipchat.gossip.wire.frames import (
     encode_frame,
     take_frame,
 )
-from gossipchat.member.net import delivery
-from gossipchat.member.net.connections import (
-    ClockOffsetMeasured,
-    NetContext,
-    TcpConnection,
-    limit_read_size,
-)
-from gossipchat.member.net.delivery import AckMonitor, DeliveryMonitor, KernelMonitor
-from gossipchat.member.net.links.clocks import ClockComparison
-from gossipchat.member.net.links.handshake import (
-    LinkHandshake,
-    SharedTlsContext,
-)
-from gossipchat.member.net.proxy import ConnectionRace
-from gossipchat.member.net.tls import LimitedTLSProtocol
-from gossipchat.member.net.tls_screen import LinkScreen
-from gossipchat.member.net.trust import TrustRefusal
 
 DIAL_ATTEMPT_TIMEOUTS = (1.0, 1.0)
 """Timeouts in seconds for the first connection attempts of a dial. The attempt after
@@ -499,7 +503,7 @@ class Link(TcpConnection):
                 events.LinkEnded(self.number, reason, has_hung_up=has_hung_up)
             )
 
-    # --- Acks (see ``gossipchat.member.net.delivery``) --------------------------------
+    # --- Acks (see ``gossipchat.cluster.member.net.delivery``) ------------------------
 
     @property
     def _wants_acks(self) -> bool:

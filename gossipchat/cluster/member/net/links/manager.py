@@ -12,15 +12,15 @@ from twisted.python.failure import Failure
 from gossipchat.base.errors import PeerError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.membership.events import IdentityChecked
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.wire.frames import Frame
-from gossipchat.member.net import delivery
-from gossipchat.member.net.connections import NetContext
-from gossipchat.member.net.delivery import DeliveryState
-from gossipchat.member.net.links.handshake import SharedTlsContext, cluster_keys
-from gossipchat.member.net.links.link import Link
-from gossipchat.member.net.links.scheduler import ReadScheduler
+from gossipchat.cluster.member.net import delivery
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.member.net.delivery import DeliveryState
+from gossipchat.cluster.member.net.links.handshake import SharedTlsContext, cluster_keys
+from gossipchat.cluster.member.net.links.link import Link
+from gossipchat.cluster.member.net.links.scheduler import ReadScheduler
+from gossipchat.cluster.membership.events import IdentityChecked
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.wire.frames import Frame
 
 MAX_UNREAD_BYTES = 16_384
 """Size of a link's backlog of unprocessed input above which its socket is paused, so

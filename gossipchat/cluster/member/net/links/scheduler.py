@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from math import ceil, exp
 
-from gossipchat.gossip.log.batch import claimed_author
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.batch import claimed_author
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.member.net.links.link import Link
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.wire.frames import (
     Batches,
     Clock,
     Close,
@@ -17,8 +19,6 @@ from gossipchat.gossip.wire.frames import (
     Prune,
     Want,
 )
-from gossipchat.member.net.connections import NetContext
-from gossipchat.member.net.links.link import Link
 
 MAX_COST_PER_TURN = 16
 """Budget for processing frames in one reactor turn, which amounts to a few

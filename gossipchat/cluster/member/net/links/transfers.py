@@ -5,7 +5,7 @@ A transfer connection has the same port, handshake and limits for unauthenticate
 as a link, and differs by a flag in its hello frame. It has its own manager, so that
 it cannot use up the buffers or the reading budget of the links that carry chat.
 
-``gossipchat.gossip.transfers.window`` limits what is written.
+``gossipchat.cluster.transfers.window`` limits what is written.
 """
 
 from math import inf
@@ -16,14 +16,14 @@ from gossipchat.base.errors import UnreachableError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.system.sockets import limit_unsent_bytes
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.replication import events
-from gossipchat.gossip.transfers import events as transfers
-from gossipchat.gossip.transfers.machine import MAX_CONNECTIONS
-from gossipchat.gossip.wire.frames import MAX_SEGMENT_BYTES, Frame, SegmentAck
-from gossipchat.member.net.connections import NetContext
-from gossipchat.member.net.delivery import KernelMonitor
-from gossipchat.member.net.links.link import Link
-from gossipchat.member.net.links.manager import LinkManager
+from gossipchat.cluster.member.net.connections import NetContext
+from gossipchat.cluster.member.net.delivery import KernelMonitor
+from gossipchat.cluster.member.net.links.link import Link
+from gossipchat.cluster.member.net.links.manager import LinkManager
+from gossipchat.cluster.replication import events
+from gossipchat.cluster.transfers import events as transfers
+from gossipchat.cluster.transfers.machine import MAX_CONNECTIONS
+from gossipchat.cluster.wire.frames import MAX_SEGMENT_BYTES, Frame, SegmentAck
 
 MAX_UNREAD_TOTAL = MAX_CONNECTIONS * MAX_SEGMENT_BYTES
 """Maximum bytes of unprocessed input on all transfer connections together. Every member

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageError
-from gossipchat.node.datadir.data_switch import (
+from gossipchat.chat.node.datadir.data_switch import (
     finish_switch,
     is_switch_pending,
     pending_moves,

@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.node.datadir.default_handle import (
+from gossipchat.chat.node.datadir.default_handle import (
     default_handle,
     login_handle,
     personal_login,

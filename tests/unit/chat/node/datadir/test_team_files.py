@@ -8,13 +8,13 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.node.datadir.team_files import (
+from gossipchat.chat.node.datadir.team_files import (
     TeamFile,
     read_team,
 )
-from gossipchat.node.team_device import TeamDevice
-from gossipchat.team.stored import StoredTeam, TeamRevision
+from gossipchat.chat.node.team_device import TeamDevice
+from gossipchat.chat.team.stored import StoredTeam, TeamRevision
+from gossipchat.cluster.member.config.settings import NodeSettings
 from testbed.team_builder import TeamBuilder, write_team
 
 

@@ -10,16 +10,16 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.system.data_files import TEAM_DIRECTORY
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import Moment, Notify, RequestCompleted
-from gossipchat.gossip.membership.events import Status
-from gossipchat.node.machines import TEAM, chat_of
-from gossipchat.node.services.team.hosting import Hosting
-from gossipchat.node.services.team.team_admin import TeamAdmin
-from gossipchat.storage.startup import StoredState
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import StatementId
-from gossipchat.team.sync.events import AddStatementsRequest
+from gossipchat.chat.node.machines import TEAM, chat_of
+from gossipchat.chat.node.services.team.hosting import Hosting
+from gossipchat.chat.node.services.team.team_admin import TeamAdmin
+from gossipchat.chat.storage.startup import StoredState
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import StatementId
+from gossipchat.chat.team.sync.events import AddStatementsRequest
+from gossipchat.cluster.effects import Moment, Notify, RequestCompleted
+from gossipchat.cluster.membership.events import Status
 from testbed.deferreds import result_of
 from testbed.inline import LogPeer
 from testbed.team_builder import TeamBuilder

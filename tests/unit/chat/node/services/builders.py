@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.chat.model.bodies import Invitation, RoleChange, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.messaging.person_view import PersonView
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
 

@@ -3,9 +3,9 @@
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED
-from gossipchat.node.services.messaging.outages import long_gone
-from gossipchat.storage.reading.outages import Absence, AbsenceCause
+from gossipchat.chat.node.services.messaging.outages import long_gone
+from gossipchat.chat.storage.reading.outages import Absence, AbsenceCause
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED
 
 
 def absence(lost_ms: int) -> Absence:

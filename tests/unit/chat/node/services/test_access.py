@@ -8,12 +8,12 @@ from gossipchat.base.errors import RateLimitError, RefusedError
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.replies import ParentState
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.services.people.directory import RENAME_BURST, RENAME_INTERVAL
-from gossipchat.storage.messages.scopes import PartialRoom
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.node.services.people.directory import RENAME_BURST, RENAME_INTERVAL
+from gossipchat.chat.storage.messages.scopes import PartialRoom
 from tests.line_counts import count_lines
-from tests.unit.node.services.builders import SharedNode
+from tests.unit.chat.node.services.builders import SharedNode
 
 
 @pytest.mark.promise("private-rooms")

@@ -10,8 +10,10 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
-from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
-from gossipchat.node.services.people.accounts import (
+from gossipchat.chat.node.services.durable_log.revocation_feed import (
+    StoredRevocationFeed,
+)
+from gossipchat.chat.node.services.people.accounts import (
     EXPOSURE_WARNING_MS,
     LINK_LIFETIME_MS,
     MAX_IDLE_MS,
@@ -21,17 +23,17 @@ from gossipchat.node.services.people.accounts import (
     Login,
     SessionKind,
 )
-from gossipchat.node.services.people.revocations import (
+from gossipchat.chat.node.services.people.revocations import (
     RETRY_DELAY,
     RevocationFeed,
     Revocations,
 )
-from gossipchat.team.identity.local_names import IS_A_SERVER
-from gossipchat.team.person import PersonId
+from gossipchat.chat.team.identity.local_names import IS_A_SERVER
+from gossipchat.chat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 
 class Host:

@@ -5,10 +5,10 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Invitation, Kick, Say, SendableBody
-from gossipchat.node.services.messaging.person_view import PersonView
-from tests.unit.node.services.builders import SharedNode
+from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.protocol.core.events import SendRequest
+from tests.unit.chat.node.services.builders import SharedNode
 
 
 class BusyRoom(SharedNode):

@@ -4,11 +4,8 @@ import pytest
 from msgspec import msgpack
 from twisted.internet.defer import maybeDeferred
 
-from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import room_name
 from gossipchat.base.types import Reference
-from gossipchat.chat.core.events import Persist, StoredBatch
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     Edit,
@@ -21,12 +18,15 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.team.person import OWNER, PersonId
+from gossipchat.chat.protocol.core.events import Persist, StoredBatch
+from gossipchat.chat.room_names import room_name
+from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
+from gossipchat.server.api.rendering import MessageRenderer
 from tests.fakes import FakeNode, identity_of, key_of
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 LOBBY = PublicRoom(room_name("#lobby"))
 SOMEONE = PersonId("a" * 32)

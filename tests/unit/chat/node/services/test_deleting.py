@@ -5,10 +5,10 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ, EntryId, Reference
 from gossipchat.chat.model.bodies import Invitation, Redaction, Say
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.room_names import RoomName
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
 

@@ -13,13 +13,13 @@ from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.system.files import sync_file
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.node.datadir.data_switch import is_switch_pending
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.roster.statements import MAX_NAME_CHARACTERS
+from gossipchat.chat.node.datadir.data_switch import is_switch_pending
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.roster.statements import MAX_NAME_CHARACTERS
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode, key_of
-from tests.unit.node.services.administered_team import AdministeredTeam
+from tests.unit.chat.node.services.administered_team import AdministeredTeam
 
 Request = Callable[[FakeNode], Deferred[str]]
 

@@ -14,9 +14,8 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
-from gossipchat.member.state_files import write_file
-from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
-from gossipchat.node.services.team.host import (
+from gossipchat.chat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
+from gossipchat.chat.node.services.team.host import (
     MAX_HOSTED_DEVICES,
     CreateLink,
     DeviceOffer,
@@ -26,18 +25,19 @@ from gossipchat.node.services.team.host import (
     SignOut,
     Welcome,
 )
-from gossipchat.node.services.team.host_requests import Asker, HostRequest
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.identity.statements import ServerProfile
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.node.services.team.host_requests import Asker, HostRequest
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.identity.statements import ServerProfile
+from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,
     endorse_device,
     public_key_of,
     sign_consent,
 )
+from gossipchat.cluster.member.state_files import write_file
 from testbed.team_builder import TeamBuilder
 from tests.fakes import identity_of
-from tests.unit.node.services.administered_team import (
+from tests.unit.chat.node.services.administered_team import (
     AdministeredTeam,
     team_with_server,
 )

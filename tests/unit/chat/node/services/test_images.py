@@ -12,22 +12,22 @@ import pytest
 from PIL import ExifTags, Image, ImageOps, ImageSequence, PngImagePlugin
 
 from gossipchat.base.errors import ConfirmationNeededError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId
 from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.attachments import UNKNOWN_MEDIA_TYPE, Attachment
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.node.services.attachments.image_metadata import (
+from gossipchat.chat.node.services.attachments.image_metadata import (
     DamagedImageError,
     without_metadata,
 )
-from gossipchat.node.services.attachments.images import (
+from gossipchat.chat.node.services.attachments.images import (
     MAX_IMAGE_BYTES,
     MIN_PILLOW_VERSION,
     ImageProcess,
     ImageProcessError,
 )
-from gossipchat.storage.files.file_storage import charge_for
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.files.file_storage import charge_for
 from testbed.attachments import (
     BLUE,
     PLACE,
@@ -41,7 +41,7 @@ from testbed.attachments import (
 )
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 

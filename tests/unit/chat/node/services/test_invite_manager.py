@@ -16,21 +16,16 @@ from twisted.internet.defer import Deferred, execute, succeed
 from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.identity import IPV6_TAG
-from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
-from gossipchat.member.net.connections import wall_ms
-from gossipchat.member.state_files import write_file
-from gossipchat.node.machines import team_of
-from gossipchat.node.services.team.invites import (
+from gossipchat.chat.node.machines import team_of
+from gossipchat.chat.node.services.team.invites import (
     MAX_CLOSED_INVITES,
     MAX_OPEN_INVITES,
     MAX_QUEUED_APPLICATIONS,
     InviteManager,
 )
-from gossipchat.team.joining.inviter import IssuedInvite
-from gossipchat.team.joining.join_code import JoinCode
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.inviter import IssuedInvite
+from gossipchat.chat.team.joining.join_code import JoinCode
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     InviterMessage,
     JoinApproval,
@@ -39,13 +34,18 @@ from gossipchat.team.joining.join_messages import (
     JoinOffer,
     invite_id,
 )
-from gossipchat.team.joining.joiner import apply_to_join
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.team.joining.joiner import apply_to_join
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import public_key_of
+from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.cluster.member.state_files import write_file
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.identity import IPV6_TAG
+from gossipchat.cluster.wire.frames import MAX_INVITE_REPLY_BYTES
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import identity_of
-from tests.unit.node.services.administered_team import (
+from tests.unit.chat.node.services.administered_team import (
     AdministeredTeam,
     team_with_server,
 )

@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.node.services.team.join_client import explain_unreachable
+from gossipchat.chat.node.services.team.join_client import explain_unreachable
 
 HOME = Address("192.168.1.10", 7946)
 OFFICE = Address("10.0.0.5", 7946)

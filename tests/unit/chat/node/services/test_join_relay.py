@@ -14,20 +14,21 @@ from twisted.internet.task import Clock
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address
-from gossipchat.gossip.effects import InviteFrameReceived
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.node.datadir.data_switch import STAGING_DIRECTORY, is_switch_pending
-from gossipchat.node.machines import TEAM
-from gossipchat.node.services.team.join_relay import (
+from gossipchat.chat.node.datadir.data_switch import (
+    STAGING_DIRECTORY,
+    is_switch_pending,
+)
+from gossipchat.chat.node.machines import TEAM
+from gossipchat.chat.node.services.team.join_relay import (
     BURST_SECONDS,
     FORWARD_TIMEOUT,
     MEMBER_RATE,
     STRANGER_RATE,
     JoinRelay,
 )
-from gossipchat.node.services.team.new_server import NewServer
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.node.services.team.new_server import NewServer
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
     JoinApplication,
     JoinApproval,
@@ -40,11 +41,13 @@ from gossipchat.team.joining.join_messages import (
     ServerRequest,
     ServerResponse,
 )
-from gossipchat.team.roster.statements import public_key_of
+from gossipchat.chat.team.roster.statements import public_key_of
+from gossipchat.cluster.effects import InviteFrameReceived
+from gossipchat.cluster.wire.frames import InviteDelivery, InviteQuery, InviteReply
 from testbed.deferreds import result_of
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
-from tests.unit.node.builders import logging_failures
+from tests.unit.chat.node.builders import logging_failures
 
 
 class Relay:

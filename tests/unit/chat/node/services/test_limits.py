@@ -5,7 +5,6 @@ from msgspec import msgpack
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
@@ -15,27 +14,28 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import Author
-from gossipchat.node.services.attachments.file_service import (
+from gossipchat.chat.node.services.attachments.file_service import (
     MAX_UPLOADS,
     MAX_UPLOADS_PER_PERSON,
 )
-from gossipchat.node.services.messaging.conversations import (
+from gossipchat.chat.node.services.messaging.conversations import (
     MAX_CHANGED,
     MAX_UNOPENED,
     MIN_REFRESH_INTERVAL,
 )
-from gossipchat.storage.messages.amendments import MAX_EMOJI, MAX_REACTIONS
-from gossipchat.storage.people import read_people
-from gossipchat.team.identity.person_records import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.amendments import MAX_EMOJI, MAX_REACTIONS
+from gossipchat.chat.storage.people import read_people
+from gossipchat.chat.team.identity.person_records import (
     MAX_RECALLED_PEOPLE,
     MAX_REMOTE_PEOPLE,
 )
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.person import OWNER, AccountId, PersonKind, person_id
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind, person_id
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import Author
 from tests.fakes import identity_of
-from tests.unit.node.services.builders import SharedNode
+from tests.unit.chat.node.services.builders import SharedNode
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 

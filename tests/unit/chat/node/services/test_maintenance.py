@@ -10,17 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.types import EntryId
-from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.replication.events import (
-    CorruptionFound,
-    Salvaged,
-    UptimeCounted,
-)
-from gossipchat.member.config.settings import NodeSettings
-from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.node.services.durable_log.maintenance import (
+from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,
     GROWTH_CHECK_INTERVAL,
     LOG_CHECK_INTERVAL,
@@ -32,12 +23,21 @@ from gossipchat.node.services.durable_log.maintenance import (
     StorageMaintenance,
     shorten_log,
 )
-from gossipchat.storage.config import RetentionConfig
+from gossipchat.chat.storage.config import RetentionConfig
+from gossipchat.cluster.log.feed import Segment
+from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.replication.events import (
+    CorruptionFound,
+    Salvaged,
+    UptimeCounted,
+)
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.unit.node.builders import Reactor, logging_failures
-from tests.unit.storage.builders import make_author, make_entry
+from tests.unit.chat.node.builders import Reactor, logging_failures
+from tests.unit.chat.storage.builders import make_author, make_entry
 
 MIB = 2**20
 AUTHOR = make_author()

@@ -7,14 +7,17 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
-from gossipchat.gossip.wire.datagrams import DeliveryQuestion
-from gossipchat.gossip.wire.frames import Digest, FeedRanges
-from gossipchat.node.machines import CHAT
-from gossipchat.node.services.durable_log.out_of_date import CATCH_UP_TIMEOUT, catch_up
+from gossipchat.chat.node.machines import CHAT
+from gossipchat.chat.node.services.durable_log.out_of_date import (
+    CATCH_UP_TIMEOUT,
+    catch_up,
+)
+from gossipchat.cluster.replication.health import CHECK_INTERVAL, WARNING_DELAY
+from gossipchat.cluster.wire.datagrams import DeliveryQuestion
+from gossipchat.cluster.wire.frames import Digest, FeedRanges
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.unit.gossip.replication.builders import (
+from tests.unit.cluster.replication.builders import (
     ReplicationHarness,
     author,
     have,

@@ -7,14 +7,14 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.bodies import Invitation, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.room_names import RoomName
 from tests.fakes import FakeNode
-from tests.unit.node.builders import outcome
-from tests.unit.node.services.builders import SharedNode
+from tests.unit.chat.node.builders import outcome
+from tests.unit.chat.node.services.builders import SharedNode
 
 
 class Scene(SharedNode):

@@ -2,11 +2,11 @@
 
 import pytest
 
-from gossipchat.node.machines import chat_of
-from gossipchat.node.services.team.roster_text import RosterText
-from gossipchat.team.roster.changes import sign_device_list
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.node.machines import chat_of
+from gossipchat.chat.node.services.team.roster_text import RosterText
+from gossipchat.chat.team.roster.changes import sign_device_list
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam

@@ -1,7 +1,7 @@
 """Tests for the names by which people know a team's servers."""
 
-from gossipchat.node.services.people.server_names import server_names
-from gossipchat.team.identity.people import People
+from gossipchat.chat.node.services.people.server_names import server_names
+from gossipchat.chat.team.identity.people import People
 from testbed.team_builder import TeamBuilder
 
 

@@ -8,14 +8,14 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.member.bootstrap import key_suffix
-from gossipchat.node.services.team.add_server import add_server
-from gossipchat.team.identity.statements import ServerProfile
-from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.chat.node.services.team.add_server import add_server
+from gossipchat.chat.team.identity.statements import ServerProfile
+from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
+from gossipchat.cluster.member.bootstrap import key_suffix
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
-from tests.unit.node.services.administered_team import (
+from tests.unit.chat.node.services.administered_team import (
     AdministeredTeam,
     team_with_server,
 )

@@ -5,13 +5,13 @@ from collections.abc import Callable
 import pytest
 
 from gossipchat.base.errors import ConfirmationNeededError, RefusedError
-from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.node.machines import chat_of, team_of
-from gossipchat.node.services.team.team_admin import MIN_ID_DIGITS, TURN_SECONDS
-from gossipchat.team.roster.edits import RosterEdit
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.chat.node.machines import chat_of, team_of
+from gossipchat.chat.node.services.team.team_admin import MIN_ID_DIGITS, TURN_SECONDS
+from gossipchat.chat.team.roster.edits import RosterEdit
+from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
-from tests.unit.node.services.administered_team import (
+from tests.unit.chat.node.services.administered_team import (
     MAX_WAIT_SECONDS,
     AdministeredTeam,
 )

@@ -7,22 +7,13 @@ from msgspec import msgpack
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.room_names import RoomName
-from gossipchat.chat.core.shared_items import (
-    MAX_VALUE_BYTES,
-    HeldItem,
-    ItemKind,
-    SharedItem,
-)
 from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
     PublicRoom,
 )
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
-from gossipchat.member.state_files import RETRY_DELAY
-from gossipchat.node.services.people.choices import (
+from gossipchat.chat.node.services.people.choices import (
     MAX_CHOICE_BYTES,
     MUTED,
     OPEN,
@@ -31,16 +22,25 @@ from gossipchat.node.services.people.choices import (
     OpenState,
     Subjects,
 )
-from gossipchat.node.services.people.preferences import (
+from gossipchat.chat.node.services.people.preferences import (
     MAX_MUTED,
     MuteTarget,
     PreferenceFiles,
     Preferences,
 )
-from gossipchat.team.person import PersonId
+from gossipchat.chat.protocol.core.shared_items import (
+    MAX_VALUE_BYTES,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+)
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
+from gossipchat.cluster.member.state_files import RETRY_DELAY
 from testbed.inline import inline_files
 from tests.line_counts import count_lines
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 ANNA = PersonId("a" * 32)
 BERT = PersonId("b" * 32)

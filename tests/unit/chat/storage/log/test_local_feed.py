@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.feed import Author, FeedEnd, Segment, branch_of
-from gossipchat.storage.log.local_feed import MAX_ALARMS
-from gossipchat.team.person import AccountId
-from tests.unit.storage.builders import (
+from gossipchat.chat.storage.log.local_feed import MAX_ALARMS
+from gossipchat.chat.team.person import AccountId
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.feed import Author, FeedEnd, Segment, branch_of
+from tests.unit.chat.storage.builders import (
     ANN,
     BOB,
     WALL,

@@ -4,24 +4,24 @@ import os
 from collections.abc import Iterator
 
 from gossipchat.base.types import AuthorKey, Reference
-from gossipchat.chat.core.deletions import DeletionHeaders
-from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     MessageKind,
     Redaction,
     Say,
     SendableBody,
 )
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author
-from gossipchat.team.person import PersonId
-from tests.unit.gossip.replication.builders import ReplicationHarness
-from tests.unit.storage.builders import (
+from gossipchat.chat.protocol.core.deletions import DeletionHeaders
+from gossipchat.chat.protocol.core.events import SendRequest
+from gossipchat.chat.team.person import PersonId
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author
+from tests.unit.chat.storage.builders import (
     LOBBY,
     WALL,
     make_author,
     make_entry,
 )
+from tests.unit.cluster.replication.builders import ReplicationHarness
 
 
 class Sender:

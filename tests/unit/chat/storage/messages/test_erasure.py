@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import MAX_SEQ, FeedId
-from gossipchat.chat.core.events import ApplyRemoval, RemovalApplied, StoredBatch
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
@@ -18,21 +17,29 @@ from gossipchat.chat.model.bodies import (
     Topic,
     Void,
 )
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import lock_of
-from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
-from gossipchat.gossip.log.ranges import span
-from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound
-from gossipchat.storage.engine.database import fetch_value, get_mark
-from gossipchat.storage.messages.amendments import read_message
-from gossipchat.storage.messages.erasure import MAX_BATCHES_PER_STEP, MAX_STEP_BYTES
-from gossipchat.storage.writing import revisions
-from gossipchat.storage.writing.batch_writer import write_batches
-from gossipchat.storage.writing.tables import LogTables
+from gossipchat.chat.protocol.core.events import (
+    ApplyRemoval,
+    RemovalApplied,
+    StoredBatch,
+)
+from gossipchat.chat.storage.engine.database import fetch_value, get_mark
+from gossipchat.chat.storage.messages.amendments import read_message
+from gossipchat.chat.storage.messages.erasure import (
+    MAX_BATCHES_PER_STEP,
+    MAX_STEP_BYTES,
+)
+from gossipchat.chat.storage.writing import revisions
+from gossipchat.chat.storage.writing.batch_writer import write_batches
+from gossipchat.chat.storage.writing.tables import LogTables
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import lock_of
+from gossipchat.cluster.log.feed import Segment, branch_of, derive_deletion_key
+from gossipchat.cluster.log.ranges import span
+from gossipchat.cluster.replication.events import BatchesErased, CorruptionFound
 from testbed.databases import memory_database
 from testbed.sqlite_pages import without_unused_space
-from tests.unit.storage.builders import (
+from tests.unit.chat.storage.builders import (
     ANN,
     ANN_ID,
     BOB,
@@ -48,7 +55,7 @@ from tests.unit.storage.builders import (
     stored_batch,
     wait_until,
 )
-from tests.unit.storage.messages.builders import Sender, last_of
+from tests.unit.chat.storage.messages.builders import Sender, last_of
 
 SENSITIVE = "xqzvortexw"
 """A word that is stored in full wherever it is stored, even in the search index."""

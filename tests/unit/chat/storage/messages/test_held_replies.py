@@ -5,12 +5,12 @@ from itertools import permutations
 import pytest
 
 from gossipchat.base.types import Reference
-from gossipchat.chat.core.events import Reveal, Revealed
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.writing.message_writer import MAX_ENTRIES_PER_STEP
-from tests.unit.storage.builders import (
+from gossipchat.chat.protocol.core.events import Reveal, Revealed
+from gossipchat.chat.storage.writing.message_writer import MAX_ENTRIES_PER_STEP
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.feed import Author
+from tests.unit.chat.storage.builders import (
     BOB,
     DUE,
     BlockingStorage,

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import MAX_SEQ
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.messages.interleaving import Interleaving
-from gossipchat.storage.messages.pages import read_history
-from tests.unit.storage.builders import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.interleaving import Interleaving
+from gossipchat.chat.storage.messages.pages import read_history
+from tests.unit.chat.storage.builders import (
     BOB,
     WALL,
     BlockingStorage,

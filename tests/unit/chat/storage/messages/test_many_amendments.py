@@ -17,25 +17,25 @@ from gossipchat.chat.model.bodies import (
     Unhide,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.engine.database import connect
-from gossipchat.storage.messages.amendments import (
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.messages.amendments import (
     MAX_EMOJI,
     may_be_full_of_reactions,
     read_message,
     read_target,
 )
-from gossipchat.storage.messages.pages import read_messages, read_pinned
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import Readable
-from gossipchat.storage.reading.unread import recent_mentions
-from tests.unit.storage.builders import (
+from gossipchat.chat.storage.messages.pages import read_messages, read_pinned
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import Readable
+from gossipchat.chat.storage.reading.unread import recent_mentions
+from tests.unit.chat.storage.builders import (
     ANNS_GRANT,
     BOB_ID,
     LOBBY,
     BlockingStorage,
     decoded_entries,
 )
-from tests.unit.storage.messages.builders import Sender, last_of
+from tests.unit.chat.storage.messages.builders import Sender, last_of
 
 Amend = Callable[[Reference, int], SendableBody]
 
@@ -164,7 +164,9 @@ def test_search_decodes_only_the_last_edit_of_a_message(
 def test_edits_of_one_message_are_one_mention_and_hide_no_earlier_one(
     storage: BlockingStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gossipchat.storage.reading.mention_index.MAX_CANDIDATES", FEW)
+    monkeypatch.setattr(
+        "gossipchat.chat.storage.reading.mention_index.MAX_CANDIDATES", FEW
+    )
     pile = Pile(storage)
     pile.add(lambda *_: Say(text="@bob earlier", mentions={"bob": BOB_ID}), 1)
     pile.add(mention, 10 * FEW)
@@ -188,7 +190,9 @@ def test_few_of_the_superseded_edits_are_fetched_to_find_mentions(
     storage: BlockingStorage, monkeypatch: pytest.MonkeyPatch, messages: int
 ) -> None:
     """The messages are edited in turn, and other mentions lie between the edits."""
-    monkeypatch.setattr("gossipchat.storage.reading.mention_index.MAX_ROWS", 2 * FEW)
+    monkeypatch.setattr(
+        "gossipchat.chat.storage.reading.mention_index.MAX_ROWS", 2 * FEW
+    )
     sender = Sender()
     firsts = [sender.send("status") for _ in range(messages)]
     storage.put(*firsts)

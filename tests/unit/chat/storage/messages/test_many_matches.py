@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from gossipchat.chat.model.search_query import parse_query
-from gossipchat.storage.messages.search import search
-from tests.unit.storage.builders import WALL, BlockingStorage, make_entry
+from gossipchat.chat.storage.messages.search import search
+from tests.unit.chat.storage.builders import WALL, BlockingStorage, make_entry
 
 LIMIT = 5
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import StorageError, UsageError
-from gossipchat.base.room_names import RoomName
 from gossipchat.base.types import EntryId, Reference, SortPosition
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.attachments import Attachment
@@ -23,30 +22,31 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import parse_query
-from gossipchat.gossip.effects import Gap
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.storage.messages.amendments import (
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.amendments import (
     MAX_LOADED_REACTIONS,
     read_message,
 )
-from gossipchat.storage.messages.conversations import (
+from gossipchat.chat.storage.messages.conversations import (
     MAX_LISTED_TOPIC_CHARACTERS,
     ConversationSummary,
     summarize_conversations,
 )
-from gossipchat.storage.messages.pages import (
+from gossipchat.chat.storage.messages.pages import (
     MAX_PAGE_BYTES,
     gaps_in,
     read_history,
     read_messages,
     read_pinned,
 )
-from gossipchat.storage.messages.reader import in_display_order
-from gossipchat.storage.messages.rows import DAMAGED_TEXT
-from gossipchat.storage.messages.scopes import Readable
-from gossipchat.storage.messages.search import INDEX_STEP, MAX_CANDIDATES, search
-from gossipchat.team.person import AccountId, person_id
-from tests.unit.storage.builders import (
+from gossipchat.chat.storage.messages.reader import in_display_order
+from gossipchat.chat.storage.messages.rows import DAMAGED_TEXT
+from gossipchat.chat.storage.messages.scopes import Readable
+from gossipchat.chat.storage.messages.search import INDEX_STEP, MAX_CANDIDATES, search
+from gossipchat.chat.team.person import AccountId, person_id
+from gossipchat.cluster.effects import Gap
+from gossipchat.cluster.log.entry import Entry
+from tests.unit.chat.storage.builders import (
     ANN,
     ANN_ID,
     BOB,

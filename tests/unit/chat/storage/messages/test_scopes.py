@@ -2,11 +2,11 @@
 
 import pytest
 
-from gossipchat.base.room_names import RoomName
 from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.messages.scopes import PartialRoom, Readable, scope_filter
-from tests.unit.storage.builders import BOB_ID, BlockingStorage, make_entry
+from gossipchat.chat.room_names import RoomName
+from gossipchat.chat.storage.messages.reader import Reader
+from gossipchat.chat.storage.messages.scopes import PartialRoom, Readable, scope_filter
+from tests.unit.chat.storage.builders import BOB_ID, BlockingStorage, make_entry
 
 
 def readable_from(starts: list[int]) -> Readable:

@@ -2,18 +2,23 @@
 
 from functools import partial
 
-from gossipchat.gossip.log.ranges import Ranges
-from gossipchat.storage.messages.conversations import last_arrival
-from gossipchat.storage.reading import read_sets
-from gossipchat.storage.reading.read_ranges import ranges_covering
-from gossipchat.storage.reading.read_sets import BookmarkKey
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.storage.messages.conversations import last_arrival
+from gossipchat.chat.storage.reading import read_sets
+from gossipchat.chat.storage.reading.read_ranges import ranges_covering
+from gossipchat.chat.storage.reading.read_sets import BookmarkKey
+from gossipchat.chat.storage.reading.unread import (
     Unread,
     UnreadQuery,
     count_unread,
     with_bookmark,
 )
-from tests.unit.storage.builders import BOB_ID, LOBBY, BlockingStorage, call_and_wait
+from gossipchat.cluster.log.ranges import Ranges
+from tests.unit.chat.storage.builders import (
+    BOB_ID,
+    LOBBY,
+    BlockingStorage,
+    call_and_wait,
+)
 
 IN_LOBBY = UnreadQuery(person=BOB_ID, conversation=LOBBY)
 ANYWHERE = UnreadQuery(person=BOB_ID, conversation=LOBBY, within=None)

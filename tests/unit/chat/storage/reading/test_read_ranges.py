@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import MAX_SEQ
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.gossip.log.ranges import span
-from gossipchat.storage.reading.read_ranges import BLOCK_LENGTH, ranges_covering
-from tests.unit.storage.builders import ANN_ID, BOB_ID, BlockingStorage, make_entry
-from tests.unit.storage.reading.builders import ANYWHERE
+from gossipchat.chat.storage.reading.read_ranges import BLOCK_LENGTH, ranges_covering
+from gossipchat.cluster.log.ranges import span
+from tests.unit.chat.storage.builders import ANN_ID, BOB_ID, BlockingStorage, make_entry
+from tests.unit.chat.storage.reading.builders import ANYWHERE
 
 DIRECT = DirectConversation.between(ANN_ID, BOB_ID)
 QUERY = replace(ANYWHERE, conversation=DIRECT)

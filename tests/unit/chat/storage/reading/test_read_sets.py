@@ -10,21 +10,21 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.types import MAX_SEQ, AuthorKey, Reference
-from gossipchat.chat.core.shared_items import (
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.protocol.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_VALUE_BYTES,
     RECORDS_PER_PAGE,
     ReadPage,
     ReadRange,
 )
-from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import Rename
-from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.gossip.log.feed import Segment, branch_of
-from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.storage.reading import read_sets
-from tests.unit.storage.builders import (
+from gossipchat.chat.storage.reading import read_sets
+from gossipchat.cluster.effects import Rename
+from gossipchat.cluster.log.batch import Batch
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
+from gossipchat.cluster.log.feed import Segment, branch_of
+from gossipchat.cluster.log.ranges import Ranges, span
+from tests.unit.chat.storage.builders import (
     BOB,
     BOB_ID,
     LOBBY,
@@ -34,7 +34,7 @@ from tests.unit.storage.builders import (
     make_entry,
     open_storage,
 )
-from tests.unit.storage.reading.builders import count, mark_read
+from tests.unit.chat.storage.reading.builders import count, mark_read
 
 EVERYTHING = span(1, MAX_SEQ)
 PHONE = frozenset([AuthorKey(bytes(32))])

@@ -10,14 +10,12 @@ from gossipchat.base.types import MAX_SEQ, Reference
 from gossipchat.chat.model.bodies import Edit, Say, Written
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.storage.engine.database import to_signed
-from gossipchat.storage.messages.amendments import removed_among
-from gossipchat.storage.messages.reader import in_display_order
-from gossipchat.storage.messages.rows import Level, message_from_row
-from gossipchat.storage.messages.threads import thread_of
-from gossipchat.storage.reading.unread import (
+from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.messages.amendments import removed_among
+from gossipchat.chat.storage.messages.reader import in_display_order
+from gossipchat.chat.storage.messages.rows import Level, message_from_row
+from gossipchat.chat.storage.messages.threads import thread_of
+from gossipchat.chat.storage.reading.unread import (
     MAX_COUNT,
     MIN_SKIPPED_REPLIES,
     UnreadQuery,
@@ -26,8 +24,10 @@ from gossipchat.storage.reading.unread import (
     is_mention,
     update_unread,
 )
-from gossipchat.team.person import OWNER, AccountId, person_id
-from tests.unit.storage.builders import (
+from gossipchat.chat.team.person import OWNER, AccountId, person_id
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
+from tests.unit.chat.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,
@@ -38,8 +38,13 @@ from tests.unit.storage.builders import (
     make_author,
     make_entry,
 )
-from tests.unit.storage.messages.builders import last_of
-from tests.unit.storage.reading.builders import IN_LOBBY, count, mark_read, query_of
+from tests.unit.chat.storage.messages.builders import last_of
+from tests.unit.chat.storage.reading.builders import (
+    IN_LOBBY,
+    count,
+    mark_read,
+    query_of,
+)
 
 BOT_ACCOUNT = AccountId("b0")
 BOT_ID = person_id(make_author().feed.author, BOT_ACCOUNT)
@@ -261,7 +266,9 @@ def test_counting_loads_only_the_messages_that_a_deletion_refers_to(
         loaded.add(row[0])
         return message_from_row(row)
 
-    monkeypatch.setattr("gossipchat.storage.messages.reader.message_from_row", load)
+    monkeypatch.setattr(
+        "gossipchat.chat.storage.messages.reader.message_from_row", load
+    )
 
     assert count(storage, QUERY).messages == tuple(range(total, total - MAX_COUNT, -1))
     if has_order_key:

@@ -7,15 +7,38 @@ from typing import TypeVar
 import pytest
 
 from gossipchat.base.types import Address, relayed_address
-from gossipchat.gossip.effects import (
+from gossipchat.chat.team.admission.events import (
+    BeaconReceived,
+    DialSeed,
+    Event,
+    Release,
+    TrustLink,
+)
+from gossipchat.chat.team.admission.machine import (
+    ADMISSION_TIMEOUT,
+    KEY_TIMEOUT,
+    MAX_APPLICANTS_PER_DEVICE,
+    EvidenceOffer,
+    LinkAdmission,
+)
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.chat.team.sync import events as team_events
+from gossipchat.chat.team.sync.budgets import (
+    DEFAULT_LIMITS,
+    StatementClass,
+    StatementLimits,
+)
+from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.cluster.effects import (
     Notify,
     RequestCompleted,
     RequestRejected,
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.membership.events import JoinClusterRequest, JoinFailed
-from gossipchat.gossip.replication.events import (
+from gossipchat.cluster.membership.events import JoinClusterRequest, JoinFailed
+from gossipchat.cluster.replication.events import (
     DialFailed,
     EndLink,
     FrameReceived,
@@ -25,26 +48,7 @@ from gossipchat.gossip.replication.events import (
     SeedReached,
     SendFrames,
 )
-from gossipchat.gossip.wire.frames import Evidence, Frame, Verdict
-from gossipchat.team.admission.events import (
-    BeaconReceived,
-    DialSeed,
-    Event,
-    Release,
-    TrustLink,
-)
-from gossipchat.team.admission.machine import (
-    ADMISSION_TIMEOUT,
-    KEY_TIMEOUT,
-    MAX_APPLICANTS_PER_DEVICE,
-    EvidenceOffer,
-    LinkAdmission,
-)
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import TeamRank
-from gossipchat.team.sync import events as team_events
-from gossipchat.team.sync.budgets import DEFAULT_LIMITS, StatementClass, StatementLimits
-from gossipchat.team.sync.machine import TeamMachine
+from gossipchat.cluster.wire.frames import Evidence, Frame, Verdict
 from testbed.team_builder import TeamBuilder
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import UsageError
-from gossipchat.team.identity import confusables
-from gossipchat.team.identity.handles import (
+from gossipchat.chat.team.identity import confusables
+from gossipchat.chat.team.identity.handles import (
     casefold_handle,
     skeletons,
     suggest_handle,

@@ -17,11 +17,17 @@ from gossipchat.base.errors import (
     UnknownPersonError,
 )
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.team.identity.local_names import MAX_LOCAL_PEOPLE, MAX_RESTORATIONS
-from gossipchat.team.identity.people import People
-from gossipchat.team.identity.person_records import MAX_REMOTE_PEOPLE
-from gossipchat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.team.person import OWNER, AccountId, PersonId, PersonKind, person_id
+from gossipchat.chat.team.identity.local_names import MAX_LOCAL_PEOPLE, MAX_RESTORATIONS
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.identity.person_records import MAX_REMOTE_PEOPLE
+from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
+from gossipchat.chat.team.person import (
+    OWNER,
+    AccountId,
+    PersonId,
+    PersonKind,
+    person_id,
+)
 
 BOT = PersonKind.BOT
 CYRILLIC_BERT = "b\N{CYRILLIC SMALL LETTER IE}rt"

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import ChangedKeyError, RefusedError
 from gossipchat.base.types import EntryId
-from gossipchat.team.identity.people import People
-from gossipchat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.team.person import (
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
+from gossipchat.chat.team.person import (
     OWNER,
     AccountId,
     PersonId,
@@ -17,8 +17,8 @@ from gossipchat.team.person import (
     Role,
     person_id,
 )
-from gossipchat.team.roster.changes import sign_grant
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.chat.team.roster.changes import sign_grant
+from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
 
 ACCOUNT_ID = AccountId("1a")

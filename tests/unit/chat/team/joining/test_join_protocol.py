@@ -9,17 +9,20 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.types import Address
-from gossipchat.node.datadir.recovery_key import format_recovery_key, parse_recovery_key
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.joining.inviter import Inviter, IssuedInvite
-from gossipchat.team.joining.join_code import (
+from gossipchat.chat.node.datadir.recovery_key import (
+    format_recovery_key,
+    parse_recovery_key,
+)
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.joining.inviter import Inviter, IssuedInvite
+from gossipchat.chat.team.joining.join_code import (
     CODE_PREFIX,
     CODE_VERSION,
     MAX_CODE_ADDRESSES,
     JoinCode,
     fingerprint_of,
 )
-from gossipchat.team.joining.join_messages import (
+from gossipchat.chat.team.joining.join_messages import (
     INVITE_ID_BYTES,
     KEY_BYTES,
     DenialReason,
@@ -30,9 +33,9 @@ from gossipchat.team.joining.join_messages import (
     JoinOffer,
     derive_device_key,
 )
-from gossipchat.team.joining.joiner import apply_to_join, inquire, verify_approval
-from gossipchat.team.joining.typed_text import encode_typed
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.joining.joiner import apply_to_join, inquire, verify_approval
+from gossipchat.chat.team.joining.typed_text import encode_typed
+from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,
     MAX_ENDORSEMENTS,
     DeviceProof,

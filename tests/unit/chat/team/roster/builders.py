@@ -6,15 +6,14 @@ from random import Random
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.changes import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.changes import (
     sign_device_list,
     sign_grant,
     statements_to_review,
 )
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     DeviceProof,
     RosterGrant,
@@ -27,6 +26,7 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.cluster.log.chains import CutoffTip
 from testbed.simulator.encryption import encryption_key_for
 
 

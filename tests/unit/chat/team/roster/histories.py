@@ -7,11 +7,14 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.changes import statements_to_review
-from gossipchat.team.roster.evaluation import MAX_LARGE_STATEMENTS, TeamRoster, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.changes import statements_to_review
+from gossipchat.chat.team.roster.evaluation import (
+    MAX_LARGE_STATEMENTS,
+    TeamRoster,
+    evaluate,
+)
+from gossipchat.chat.team.roster.statements import (
     MAX_NUMBER,
     DeviceList,
     DeviceProof,
@@ -21,7 +24,8 @@ from gossipchat.team.roster.statements import (
     StatementId,
     TeamRank,
 )
-from tests.unit.team.roster.builders import FakeTeam
+from gossipchat.cluster.log.chains import CutoffTip
+from tests.unit.chat.team.roster.builders import FakeTeam
 
 STEPS = 12
 LOWER_ROLES = (TeamRank.MEMBER, TeamRank.ADMIN)

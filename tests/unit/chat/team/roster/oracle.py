@@ -12,9 +12,8 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.device_limits import Cutoff
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     DeviceProof,
     FormerDevice,
@@ -24,6 +23,7 @@ from gossipchat.team.roster.statements import (
     StatementId,
     Team,
 )
+from gossipchat.cluster.log.device_limits import Cutoff
 
 MEMBER, ADMIN, OWNER, ROOT = range(1, 5)
 

@@ -14,12 +14,11 @@ from msgspec.structs import replace
 from nacl import bindings
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.identity.hosted import HostedKeys
-from gossipchat.team.roster.changes import sign_grant, statements_to_review
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from gossipchat.team.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.identity.hosted import HostedKeys
+from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.chat.team.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
+from gossipchat.chat.team.roster.statements import (
     MAX_NUMBER,
     DeviceList,
     DeviceProof,
@@ -32,10 +31,11 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.cluster.log.chains import CutoffTip
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.roster.builders import FakeTeam
-from tests.unit.team.roster.histories import PADDING
+from tests.unit.chat.team.roster.builders import FakeTeam
+from tests.unit.chat.team.roster.histories import PADDING
 
 MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN

@@ -6,8 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.roster.edits import (
+from gossipchat.chat.team.roster.edits import (
     NotPermittedError,
     NotPrimaryDeviceError,
     RosterEdit,
@@ -15,16 +14,17 @@ from gossipchat.team.roster.edits import (
     unmet_intent,
     void_in_fair_order,
 )
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     DeviceProof,
     RosterStatement,
     StatementId,
     TeamRank,
 )
+from gossipchat.cluster.log.chains import CutoffTip
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.roster.builders import FakeTeam
+from tests.unit.chat.team.roster.builders import FakeTeam
 
 
 @pytest.fixture

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 import pytest
 
-from gossipchat.team.roster import evaluation
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import RosterStatement, Team
-from tests.unit.team.roster.histories import History
-from tests.unit.team.roster.oracle import ADMIN, OWNER, Oracle, Outcome
+from gossipchat.chat.team.roster import evaluation
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import RosterStatement, Team
+from tests.unit.chat.team.roster.histories import History
+from tests.unit.chat.team.roster.oracle import ADMIN, OWNER, Oracle, Outcome
 
 # Each worker would otherwise build its own cache of histories.
 shares_histories = pytest.mark.xdist_group("roster histories")

@@ -13,14 +13,18 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor, unmet_intent
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import DeviceProof, RosterStatement, TeamRank
-from gossipchat.team.sync.budgets import DEFAULT_LIMITS
-from gossipchat.team.sync.snapshot import RosterSnapshot
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor, unmet_intent
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import (
+    DeviceProof,
+    RosterStatement,
+    TeamRank,
+)
+from gossipchat.chat.team.sync.budgets import DEFAULT_LIMITS
+from gossipchat.chat.team.sync.snapshot import RosterSnapshot
+from gossipchat.cluster.log.chains import CutoffTip
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.roster.builders import FakeTeam
+from tests.unit.chat.team.roster.builders import FakeTeam
 
 
 class Change(NamedTuple):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.statements import (
     endorse_device,
     public_key_of,
     sign_consent,

@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster import evaluation
-from gossipchat.team.roster.changes import sign_grant, statements_to_review
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster import evaluation
+from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import (
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -25,7 +25,7 @@ from gossipchat.team.roster.statements import (
     TeamRank,
     public_key_of,
 )
-from tests.unit.team.roster.oracle import ADMIN, Oracle
+from tests.unit.chat.team.roster.oracle import ADMIN, Oracle
 
 CI_HISTORIES = 120
 STEPS = 16

@@ -6,14 +6,17 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
-from gossipchat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.team.person import PersonId
-from gossipchat.team.roster import statements as limits
-from gossipchat.team.roster.changes import CutoffsTooLargeError, sign_grant
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from gossipchat.team.roster.evaluation import MAX_SMALL_STATEMENTS, VoidReason, evaluate
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.team.roster import statements as limits
+from gossipchat.chat.team.roster.changes import CutoffsTooLargeError, sign_grant
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.chat.team.roster.evaluation import (
+    MAX_SMALL_STATEMENTS,
+    VoidReason,
+    evaluate,
+)
+from gossipchat.chat.team.roster.statements import (
     DeviceEndorsement,
     DeviceProof,
     FormerDevice,
@@ -22,8 +25,9 @@ from gossipchat.team.roster.statements import (
     StatementId,
     TeamRank,
 )
+from gossipchat.cluster.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
 from testbed.simulator.encryption import encryption_key_for
-from tests.unit.team.roster.builders import FakeTeam
+from tests.unit.chat.team.roster.builders import FakeTeam
 
 MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN

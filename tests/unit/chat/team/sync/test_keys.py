@@ -3,19 +3,19 @@
 import pytest
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.gossip.effects import CloseLink, LinkMade, SendOverLinks
-from gossipchat.gossip.wire.frames import SignedKey
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.sync.events import PersistTeam, UseKeys
-from gossipchat.team.sync.keys import (
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.sync.events import PersistTeam, UseKeys
+from gossipchat.chat.team.sync.keys import (
     MAX_OLD_KEYS,
     OLD_KEY_LIFETIME,
     SECRET_BYTES,
     SETTLE_DELAY,
     ClusterKey,
 )
+from gossipchat.cluster.effects import CloseLink, LinkMade, SendOverLinks
+from gossipchat.cluster.wire.frames import SignedKey
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.network import Device, TeamNetwork
+from tests.unit.chat.team.network import Device, TeamNetwork
 
 
 def start_mesh(team: TeamBuilder) -> tuple[TeamNetwork, list[Device]]:

@@ -5,14 +5,14 @@ from typing import NamedTuple
 
 import pytest
 
-from gossipchat.gossip.effects import SendOverLinks
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.wire.frames import MAX_EVIDENCE_BYTES, TeamFrame, encode_frame
-from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from gossipchat.team.roster.evaluation import TeamRoster, evaluate
-from gossipchat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
+from gossipchat.chat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.cluster.effects import SendOverLinks
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.wire.frames import MAX_EVIDENCE_BYTES, TeamFrame, encode_frame
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.network import Device, TeamNetwork
+from tests.unit.chat.team.network import Device, TeamNetwork
 
 # One worker runs all of these, so that the team is built only once.
 pytestmark = [pytest.mark.full, pytest.mark.xdist_group("old-roster")]

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.files.members import rank_members
-from gossipchat.team.identity.people import People
-from gossipchat.team.identity.statements import NameStatement, ServerProfile
-from gossipchat.team.joining.inviter import Inviter
-from gossipchat.team.person import OWNER, AccountId, PersonKind
-from gossipchat.team.roster.changes import sign_grant
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.team.identity.statements import NameStatement, ServerProfile
+from gossipchat.chat.team.joining.inviter import Inviter
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind
+from gossipchat.chat.team.roster.changes import sign_grant
+from gossipchat.chat.team.roster.statements import (
     FormerDevice,
     RosterStatement,
     TeamRank,

@@ -7,53 +7,53 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import (
-    CloseLink,
-    Count,
-    LinkMade,
-    PauseFetching,
-    SendOverLinks,
-)
-from gossipchat.gossip.wire.frames import (
-    MAX_QUERY_IDS,
-    RosterDigest,
-    RosterQuery,
-    RosterStatements,
-)
-from gossipchat.node.team_device import team_warnings
-from gossipchat.team.roster.evaluation import evaluate
-from gossipchat.team.roster.events import RosterChanged
-from gossipchat.team.roster.statements import (
+from gossipchat.chat.node.team_device import team_warnings
+from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.statements import (
     DeviceList,
     RosterGrant,
     RosterStatement,
     TeamRank,
     prove_first_device,
 )
-from gossipchat.team.sync.budgets import (
+from gossipchat.chat.team.sync.budgets import (
     DEFAULT_LIMITS,
     StatementClass,
     evaluate_within,
     size_of,
 )
-from gossipchat.team.sync.events import PersistTeam, VerifyStatements
-from gossipchat.team.sync.exchange import (
+from gossipchat.chat.team.sync.events import PersistTeam, VerifyStatements
+from gossipchat.chat.team.sync.exchange import (
     FIRST_ID,
     LAST_ID,
     MAX_FIRST_PASSES,
     PAGE_BYTES,
 )
-from gossipchat.team.sync.inbox import (
+from gossipchat.chat.team.sync.inbox import (
     MAX_LARGE_ITEMS,
     MAX_OFFER_BYTES,
     MAX_OFFERS,
     SMALL_BYTES,
 )
-from gossipchat.team.sync.snapshot import RosterSnapshot
+from gossipchat.chat.team.sync.snapshot import RosterSnapshot
+from gossipchat.cluster.effects import (
+    CloseLink,
+    Count,
+    LinkMade,
+    PauseFetching,
+    SendOverLinks,
+)
+from gossipchat.cluster.wire.frames import (
+    MAX_QUERY_IDS,
+    RosterDigest,
+    RosterQuery,
+    RosterStatements,
+)
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
-from tests.unit.team.network import Device, TeamNetwork
-from tests.unit.team.roster.builders import FakeTeam
+from tests.unit.chat.team.network import Device, TeamNetwork
+from tests.unit.chat.team.roster.builders import FakeTeam
 
 SMALL_LIMITS = dict.fromkeys(StatementClass, 40_000)
 """Memory budgets that hold about 14 statements in each class."""

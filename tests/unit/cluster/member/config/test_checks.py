@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import UsageError
-from gossipchat.daemon.build_settings import build_settings
-from gossipchat.member.config.checks import TagCheck
+from gossipchat.cluster.member.config.checks import TagCheck
+from gossipchat.server.daemon.build_settings import build_settings
 
 DATA = {"data": "/nonexistent"}
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from twisted.python.usage import UsageError
 
-from gossipchat.daemon.build_settings import ConfigFileError
-from gossipchat.daemon.command_line import NodeOptions
+from gossipchat.server.daemon.build_settings import ConfigFileError
+from gossipchat.server.daemon.command_line import NodeOptions
 
 
 def grace_of(directory: Path, *arguments: str) -> object:

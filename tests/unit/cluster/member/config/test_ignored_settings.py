@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from gossipchat.daemon.build_settings import build_settings
-from gossipchat.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.server.daemon.build_settings import build_settings
 
 
 @pytest.mark.parametrize(

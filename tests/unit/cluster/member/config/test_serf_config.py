@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from gossipchat.daemon.build_settings import ConfigFileError
-from gossipchat.daemon.command_line import NodeOptions
-from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.cluster.wire.keyring import format_key
+from gossipchat.server.daemon.build_settings import ConfigFileError
+from gossipchat.server.daemon.command_line import NodeOptions
 
 KEY = bytes(range(16))
 

@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.gossip.log.clock import MIN_PLAUSIBLE_WALL_MS
-from gossipchat.gossip.replication.events import LinkFault
-from gossipchat.gossip.replication.health import Blockage
-from gossipchat.member.monitoring.delivery import LIKELY_CAUSES, stuck_messages
+from gossipchat.cluster.log.clock import MIN_PLAUSIBLE_WALL_MS
+from gossipchat.cluster.member.monitoring.delivery import LIKELY_CAUSES, stuck_messages
+from gossipchat.cluster.replication.events import LinkFault
+from gossipchat.cluster.replication.health import Blockage
 
 NOW_MS = 1_700_000_000_000
 

@@ -10,13 +10,24 @@ from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.base.warnings import CLOCKS_DISAGREE, UDP_BLOCKED
-from gossipchat.gossip.effects import (
+from gossipchat.cluster.effects import (
     ExpiredEntries,
     ExpiryNoticed,
     WarningCleared,
     WarningRaised,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.monitoring.inbound import (
+    UNDECODABLE_WARNING_TTL,
+    UndecodablePackets,
+)
+from gossipchat.cluster.member.monitoring.log_events import (
+    MAX_LINE_BURST,
+    MAX_LOGGED_SINGLY,
+    MAX_SUBJECTS,
+    EventLog,
+)
+from gossipchat.cluster.member.monitoring.warning_list import MAX_WARNINGS, WarningList
+from gossipchat.cluster.membership.events import (
     Joined,
     JoinFailed,
     ListChange,
@@ -26,18 +37,7 @@ from gossipchat.gossip.membership.events import (
     PacketRejected,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.member.monitoring.inbound import (
-    UNDECODABLE_WARNING_TTL,
-    UndecodablePackets,
-)
-from gossipchat.member.monitoring.log_events import (
-    MAX_LINE_BURST,
-    MAX_LOGGED_SINGLY,
-    MAX_SUBJECTS,
-    EventLog,
-)
-from gossipchat.member.monitoring.warning_list import MAX_WARNINGS, WarningList
+from gossipchat.cluster.membership.member_list import MembersChanged
 from testbed.member_list import ManualMemberList
 
 BOB = NodeName("bob")

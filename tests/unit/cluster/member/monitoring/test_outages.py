@@ -12,18 +12,22 @@ from twisted.internet.task import Clock
 from gossipchat.base.outages import Cause, Outcome
 from gossipchat.base.system.data_files import OUTAGES_FILE
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.member.monitoring.outage_recorder import (
+    HEARTBEAT_INTERVAL,
+    SAVE_DELAY,
+    OutageRecorder,
+)
+from gossipchat.cluster.member.monitoring.outages import (
+    MAX_GROWTH,
+    MAX_OUTAGES,
+    TOGETHER,
+)
+from gossipchat.cluster.membership.events import (
     Member,
     MemberChanged,
     PersistMember,
     Status,
 )
-from gossipchat.member.monitoring.outage_recorder import (
-    HEARTBEAT_INTERVAL,
-    SAVE_DELAY,
-    OutageRecorder,
-)
-from gossipchat.member.monitoring.outages import MAX_GROWTH, MAX_OUTAGES, TOGETHER
 from testbed.inline import inline_files
 
 ADDRESS = Address("127.0.0.1", 7946)

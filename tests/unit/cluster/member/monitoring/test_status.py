@@ -8,19 +8,22 @@ from twisted.internet.task import Clock
 from gossipchat.base.memory import MIB, LruCache, MemoryCap
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import MESSAGES_REFUSED
-from gossipchat.gossip.effects import LinkLost
-from gossipchat.gossip.membership.events import PacketReceived, StreamReceived
-from gossipchat.gossip.replication.events import LinkOpened
-from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
-from gossipchat.member.monitoring.clocks import ClockWarnings
-from gossipchat.member.monitoring.inbound import (
+from gossipchat.cluster.effects import LinkLost
+from gossipchat.cluster.member.monitoring.clocks import ClockWarnings
+from gossipchat.cluster.member.monitoring.inbound import (
     FIRST_CONTACT_TIMEOUT,
     MAX_SILENT_PERIODS,
     MAX_UNPROBED_PERIODS,
     InboundMonitor,
 )
-from gossipchat.member.monitoring.limits import memory_warnings, name_contributor
-from gossipchat.member.net.connections import ClockOffsetMeasured
+from gossipchat.cluster.member.monitoring.limits import (
+    memory_warnings,
+    name_contributor,
+)
+from gossipchat.cluster.member.net.connections import ClockOffsetMeasured
+from gossipchat.cluster.membership.events import PacketReceived, StreamReceived
+from gossipchat.cluster.replication.events import LinkOpened
+from gossipchat.cluster.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
 
 LOCAL = NodeName("local")
 PEER_ADDRESS = Address("10.0.0.2", 7946)

@@ -11,18 +11,18 @@ from gossipchat.base.errors import StorageError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.base.warnings import NO_RELAY
-from gossipchat.gossip.membership.core.diagnosis import OVERLOAD_PERIOD
-from gossipchat.gossip.membership.events import FellBehind, Status
-from gossipchat.gossip.membership.identity import KIND_TAG
-from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
-from gossipchat.gossip.routing.events import UdpChanged
-from gossipchat.member.health import Health
-from gossipchat.member.monitoring.warning_list import WarningList
-from gossipchat.node.machines import CHAT
-from gossipchat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
+from gossipchat.chat.node.machines import CHAT
+from gossipchat.chat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
+from gossipchat.cluster.member.health import Health
+from gossipchat.cluster.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.membership.core.diagnosis import OVERLOAD_PERIOD
+from gossipchat.cluster.membership.events import FellBehind, Status
+from gossipchat.cluster.membership.identity import KIND_TAG
+from gossipchat.cluster.replication.allowance import RefusalReason, RefusedAuthor
+from gossipchat.cluster.routing.events import UdpChanged
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 FEED = FeedId(AuthorKey(b"a" * 32), 7)
 

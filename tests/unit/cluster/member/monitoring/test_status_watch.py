@@ -3,8 +3,11 @@
 from twisted.internet.task import Clock
 
 from gossipchat.base.status import NodeStatus
-from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.monitoring.status_watch import STATUS_POLL_INTERVAL, StatusWatch
+from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.monitoring.status_watch import (
+    STATUS_POLL_INTERVAL,
+    StatusWatch,
+)
 from tests.fakes import FakeNode
 
 

@@ -11,8 +11,8 @@ from gossipchat.base.warnings import (
     WarningKind,
     WarningSeverity,
 )
-from gossipchat.member.monitoring.flapping import FLAP_COUNT
-from gossipchat.member.monitoring.warning_list import (
+from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
+from gossipchat.cluster.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
     SETTLING_TIME,

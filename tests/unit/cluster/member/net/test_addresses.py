@@ -4,7 +4,7 @@ import pytest
 
 from gossipchat.base.errors import AddressUnavailableError, UsageError
 from gossipchat.base.types import Address
-from gossipchat.member.net.addresses import (
+from gossipchat.cluster.member.net.addresses import (
     NetworkInterface,
     choose_advertise_address,
     resolve_local_addresses,

@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.errors import UsageError
-from gossipchat.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.config import ProxyConfig
 
 
 @pytest.mark.parametrize(

@@ -11,10 +11,10 @@ from twisted.internet.task import Clock
 
 from gossipchat.base.errors import StalledError
 from gossipchat.base.types import Address
-from gossipchat.member.net.config import NetConfig
-from gossipchat.member.net.connections import NetContext, TcpConnection
-from gossipchat.member.net.newcomers import Newcomers
-from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.cluster.member.net.config import NetConfig
+from gossipchat.cluster.member.net.connections import NetContext, TcpConnection
+from gossipchat.cluster.member.net.newcomers import Newcomers
+from gossipchat.cluster.member.net.reactor import INodeReactor
 
 MEMBER_HOST = "203.0.113.1"
 OTHER_HOST = "203.0.113.2"

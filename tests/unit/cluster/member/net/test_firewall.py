@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.member.net.firewall import WILDCARD_HOSTS, Partition
+from gossipchat.cluster.member.net.firewall import WILDCARD_HOSTS, Partition
 
 LOCAL = Address("127.0.0.1", 1)
 OWN_HOSTS = ("127.0.0.1", "127.0.0.2", "10.0.0.1")

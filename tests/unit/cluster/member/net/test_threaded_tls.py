@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from gossipchat.member.net.threaded_tls import MAX_THREADS, FairThreads
-from tests.unit.node.builders import outcome
+from gossipchat.cluster.member.net.threaded_tls import MAX_THREADS, FairThreads
+from tests.unit.chat.node.builders import outcome
 
 TIMEOUT = 60
 

@@ -8,9 +8,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.frontends.tls import generate_self_signed_pem, parse_tls_options
-from gossipchat.member.net.links.handshake import SharedTlsContext
-from gossipchat.member.net.tls_screen import FrontendScreen, LinkScreen, Screen
+from gossipchat.cluster.member.net.links.handshake import SharedTlsContext
+from gossipchat.cluster.member.net.tls_screen import FrontendScreen, LinkScreen, Screen
+from gossipchat.server.tls import generate_self_signed_pem, parse_tls_options
 from testbed.costly_tls import (
     CERTIFICATE_REQUEST,
     COMPRESSED_CERTIFICATE,

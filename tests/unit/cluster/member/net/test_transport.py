@@ -6,7 +6,7 @@ import os
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.member.net.transport import listen_error
+from gossipchat.cluster.member.net.transport import listen_error
 
 
 @pytest.mark.parametrize(

@@ -4,9 +4,14 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.wire.memberlist import OUR_VSN, NodeState, State
-from gossipchat.member.net.homes import MAX_FORMER_HOMES, Homes
-from gossipchat.member.net.trust import OWN_HOSTS_TTL, WARNING_TTL, Trust, TrustRefusal
+from gossipchat.cluster.member.net.homes import MAX_FORMER_HOMES, Homes
+from gossipchat.cluster.member.net.trust import (
+    OWN_HOSTS_TTL,
+    WARNING_TTL,
+    Trust,
+    TrustRefusal,
+)
+from gossipchat.cluster.wire.memberlist import OUR_VSN, NodeState, State
 from tests.acquaintances import FakeAcquaintances
 
 OWN = "198.51.100.1"

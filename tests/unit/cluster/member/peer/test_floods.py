@@ -33,10 +33,6 @@ from gossipchat.base.types import (
     NodeName,
     Reference,
 )
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events as chat
-from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
@@ -45,8 +41,19 @@ from gossipchat.chat.model.entries import (
     Revocation,
 )
 from gossipchat.chat.model.presence_types import Profile, SessionState
-from gossipchat.chat.private_rooms.known_room import RoomSnapshot
-from gossipchat.gossip.effects import (
+from gossipchat.chat.node.machines import chat_part
+from gossipchat.chat.protocol.config import ChatConfig
+from gossipchat.chat.protocol.core import events as chat
+from gossipchat.chat.protocol.core.encryption import RoomKey
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
+from gossipchat.chat.storage.engine.database import SCHEMA
+from gossipchat.chat.storage.private_rooms.room_keys import NewBatch, RoomKeyTables
+from gossipchat.chat.storage.private_rooms.room_records import RoomRecords, write_record
+from gossipchat.chat.team.identity.statements import NameStatement
+from gossipchat.chat.team.person import AccountId, PersonId, PersonKind
+from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.cluster.effects import (
     HandlingFailed,
     Moment,
     Notify,
@@ -54,37 +61,30 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
-from gossipchat.gossip.log.chains import CutoffTip
-from gossipchat.gossip.log.entry import Entry
-from gossipchat.gossip.log.feed import REGISTERS, Author
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import PacketReceived
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
-from gossipchat.gossip.membership.machine import Membership
-from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import FrameReceived, LinkOpened
-from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.frames import (
+from gossipchat.cluster.log.chains import CutoffTip
+from gossipchat.cluster.log.entry import Entry
+from gossipchat.cluster.log.feed import REGISTERS, Author
+from gossipchat.cluster.member.peer import Peer
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import PacketReceived
+from gossipchat.cluster.membership.identity import IDENTITY_TAG, identity_tag
+from gossipchat.cluster.membership.machine import Membership
+from gossipchat.cluster.replication.config import ReplicationConfig
+from gossipchat.cluster.replication.events import FrameReceived, LinkOpened
+from gossipchat.cluster.replication.machine import Replication
+from gossipchat.cluster.wire import memberlist
+from gossipchat.cluster.wire.frames import (
     Batches,
     FeedRanges,
     Have,
     decode_frame,
     encode_frame,
 )
-from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.member.peer import Peer
-from gossipchat.node.machines import chat_part
-from gossipchat.storage.engine.database import SCHEMA
-from gossipchat.storage.private_rooms.room_keys import NewBatch, RoomKeyTables
-from gossipchat.storage.private_rooms.room_records import RoomRecords, write_record
-from gossipchat.team.identity.statements import NameStatement
-from gossipchat.team.person import AccountId, PersonId, PersonKind
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.cluster.wire.serf import encode_tags
 from testbed.simulator.encryption import encryption_key_for
 from tests.ciphers import cipher_of, readers
 from tests.room_statements import create_room, entry_of, sign_under
-from tests.unit.gossip.membership.builders import ME, alive, local_node, private_key_of
+from tests.unit.cluster.membership.builders import ME, alive, local_node, private_key_of
 
 WALL_MS = 1_800_000_000_000
 LINK = 1

@@ -7,28 +7,28 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.chat.machine import Chat
-from gossipchat.gossip.effects import BatchesArrived, Count, Moment, Notify
-from gossipchat.gossip.kv.events import FlushRequest
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import (
+from gossipchat.chat.node.machines import chat_part
+from gossipchat.chat.protocol.machine import Chat
+from gossipchat.cluster.effects import BatchesArrived, Count, Moment, Notify
+from gossipchat.cluster.kv.events import FlushRequest
+from gossipchat.cluster.member.peer import Peer
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import (
     Member,
     MemberForgotten,
     PacketReceived,
     SendPacket,
     Status,
 )
-from gossipchat.gossip.membership.member_list import MembersChanged
-from gossipchat.gossip.replication.events import FrameReceived, FramesReceived
-from gossipchat.gossip.wire.datagrams import (
+from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.replication.events import FrameReceived, FramesReceived
+from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
     DeliveryQuestion,
     SendDatagram,
 )
-from gossipchat.gossip.wire.frames import Claims, Digest, UnknownFrame
-from gossipchat.gossip.wire.memberlist import Ack, encode
-from gossipchat.member.peer import Peer
-from gossipchat.node.machines import chat_part
+from gossipchat.cluster.wire.frames import Claims, Digest, UnknownFrame
+from gossipchat.cluster.wire.memberlist import Ack, encode
 from testbed.member_list import ManualMemberList
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))

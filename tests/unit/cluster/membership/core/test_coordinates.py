@@ -11,19 +11,19 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.core.coordinates import (
+from gossipchat.cluster.membership.core.coordinates import (
     MAX_COMPONENT,
     ORIGIN,
     Coordinates,
     distance,
     is_plausible,
 )
-from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.serf.serf import estimate_rtt
-from gossipchat.gossip.wire.memberlist import Ack, Ping
-from gossipchat.gossip.wire.serf import Coordinate, decode_as, encode_serf
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, ME, Harness, alive
+from gossipchat.cluster.membership.core.members import MemberRecord
+from gossipchat.cluster.membership.serf.serf import estimate_rtt
+from gossipchat.cluster.wire.memberlist import Ack, Ping
+from gossipchat.cluster.wire.serf import Coordinate, decode_as, encode_serf
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, ME, Harness, alive
 
 
 def vector(*components: float) -> tuple[float, ...]:

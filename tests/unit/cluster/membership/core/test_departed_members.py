@@ -3,15 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.membership.events import ForgetMember, PersistMember
-from gossipchat.gossip.membership.extensions.heal import MAX_CANDIDATES
-from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED, worth_remembering
-from gossipchat.gossip.membership.swim.updates import apply_dead
-from gossipchat.gossip.wire.memberlist import Ping
-from gossipchat.gossip.wire.serf import encode_tags
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Harness, alive, dead
+from gossipchat.cluster.membership.events import ForgetMember, PersistMember
+from gossipchat.cluster.membership.extensions.heal import MAX_CANDIDATES
+from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED, worth_remembering
+from gossipchat.cluster.membership.swim.updates import apply_dead
+from gossipchat.cluster.wire.memberlist import Ping
+from gossipchat.cluster.wire.serf import encode_tags
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Harness, alive, dead
 
 CONFIG = b.quiet_config(probe_interval=900.0, reap_interval=15.0)
 EPHEMERAL = encode_tags({KIND_TAG: EPHEMERAL_KIND})

@@ -3,14 +3,14 @@
 import pytest
 
 from gossipchat.base.types import Address
-from gossipchat.gossip.membership.core.diagnosis import (
+from gossipchat.cluster.membership.core.diagnosis import (
     MAX_KEY_WARNINGS,
     UNKNOWN_KEY_WINDOW,
     WARNING_THRESHOLD,
 )
-from gossipchat.gossip.membership.events import PacketRejected
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, Harness
+from gossipchat.cluster.membership.events import PacketRejected
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, Harness
 
 
 def receive_undecryptable(node: Harness, source: Address, count: int) -> None:

@@ -1,7 +1,7 @@
 """Tests for the phases through which a node passes during a heal."""
 
-from gossipchat.gossip.membership.core.heal_phases import HealPhase, HealProgress
-from gossipchat.gossip.membership.core.workload import Pace
+from gossipchat.cluster.membership.core.heal_phases import HealPhase, HealProgress
+from gossipchat.cluster.membership.core.workload import Pace
 
 
 def test_heal_passes_through_every_phase_and_ends_by_itself() -> None:

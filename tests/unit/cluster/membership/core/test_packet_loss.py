@@ -1,15 +1,15 @@
 """Test how a node tells packet loss from a partition, and what it then does."""
 
-from gossipchat.gossip.effects import Stalled
-from gossipchat.gossip.membership.core.packet_loss import (
+from gossipchat.cluster.effects import Stalled
+from gossipchat.cluster.membership.core.packet_loss import (
     MAX_COPIES,
     REPEATS,
     PacketLoss,
 )
-from gossipchat.gossip.membership.events import MemberSilent, Status
-from gossipchat.gossip.wire.memberlist import Ack, IndirectPing, Ping
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, Harness
+from gossipchat.cluster.membership.events import MemberSilent, Status
+from gossipchat.cluster.wire.memberlist import Ack, IndirectPing, Ping
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, Harness
 
 OTHERS = b.numbered_names(8)
 

@@ -6,18 +6,18 @@ from itertools import count
 import pytest
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import LinkLost, LinkMade, SendOverLinks, Stalled
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.round_trips import (
+from gossipchat.cluster.effects import LinkLost, LinkMade, SendOverLinks, Stalled
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.round_trips import (
     MAX_ACK_TIMEOUT,
     MAX_SIZE_TO_MEASURE_AT_ONCE,
     MEASUREMENTS,
     ack_timeout,
 )
-from gossipchat.gossip.membership.events import OpenStream, Status, StreamFailed
-from gossipchat.gossip.wire.memberlist import Ack, Ping
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.membership.events import OpenStream, Status, StreamFailed
+from gossipchat.cluster.wire.memberlist import Ack, Ping
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     Harness,

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.membership.core import detours
-from gossipchat.gossip.membership.events import MemberSilent, Status
-from gossipchat.gossip.wire.memberlist import Ack, IndirectPing, Ping
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, Harness
+from gossipchat.cluster.membership.core import detours
+from gossipchat.cluster.membership.events import MemberSilent, Status
+from gossipchat.cluster.wire.memberlist import Ack, IndirectPing, Ping
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, Harness
 
 CONFIG = b.quiet_config(probe_interval=900.0)
 """Probes are so rare that they do not interfere."""

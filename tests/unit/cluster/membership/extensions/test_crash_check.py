@@ -4,19 +4,19 @@ from collections.abc import Sequence
 
 import pytest
 
-from gossipchat.gossip.effects import LinkLost, LinkMade, SendOverLinks
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.state import GROUP_SIZE
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import LinkLost, LinkMade, SendOverLinks
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.state import GROUP_SIZE
+from gossipchat.cluster.membership.events import (
     OpenStream,
     Status,
     StreamFailed,
     StreamResponseReceived,
 )
-from gossipchat.gossip.wire.frames import ClaimKind, Verified, Verify
-from gossipchat.gossip.wire.memberlist import Ack, IndirectPing, Ping
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.wire.frames import ClaimKind, Verified, Verify
+from gossipchat.cluster.wire.memberlist import Ack, IndirectPing, Ping
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,
@@ -26,7 +26,7 @@ from tests.unit.gossip.membership.builders import (
     signed_alive,
     suspect,
 )
-from tests.unit.gossip.membership.extensions.verifier import (
+from tests.unit.cluster.membership.extensions.verifier import (
     OTHERS,
     Verifier,
 )

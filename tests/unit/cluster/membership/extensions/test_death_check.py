@@ -2,18 +2,18 @@
 
 import pytest
 
-from gossipchat.gossip.membership.core.state import GROUP_SIZE
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.death_check import (
+from gossipchat.cluster.membership.core.state import GROUP_SIZE
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.death_check import (
     DEATH_CHECKS,
     PROMPTS,
     REFUTATION_WAIT,
 )
-from gossipchat.gossip.membership.extensions.verdicts import VERDICT_GOSSIP_TIME
-from gossipchat.gossip.wire.frames import ClaimKind
-from gossipchat.gossip.wire.memberlist import Ack, Dead, Ping, State, Suspect
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.membership.extensions.verdicts import VERDICT_GOSSIP_TIME
+from gossipchat.cluster.wire.frames import ClaimKind
+from gossipchat.cluster.wire.memberlist import Ack, Dead, Ping, State, Suspect
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     Harness,
@@ -22,7 +22,7 @@ from tests.unit.gossip.membership.builders import (
     signed_alive,
     suspect,
 )
-from tests.unit.gossip.membership.extensions.verifier import (
+from tests.unit.cluster.membership.extensions.verifier import (
     OTHERS,
     VERIFIER_CONFIG,
     Verifier,

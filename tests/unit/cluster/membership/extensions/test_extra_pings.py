@@ -6,16 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import WantLink
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.heal import DEAD_MEMBER_PINGS
-from gossipchat.gossip.wire.frames import ClaimKind
-from gossipchat.gossip.wire.memberlist import Ping
-from gossipchat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.cluster.effects import WantLink
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.heal import DEAD_MEMBER_PINGS
+from gossipchat.cluster.wire.frames import ClaimKind
+from gossipchat.cluster.wire.memberlist import Ping
 from testbed.team_builder import TeamBuilder
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, ME, Harness
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, ME, Harness
 
 TEN_MINUTES = 600
 

@@ -7,21 +7,21 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LinkMade, SendOverLinks, Stalled
-from gossipchat.gossip.membership.events import AddressChanged, Status
-from gossipchat.gossip.membership.extensions.claims import HEALS, send_heal
-from gossipchat.gossip.membership.extensions.flood import (
+from gossipchat.cluster.effects import LinkMade, SendOverLinks, Stalled
+from gossipchat.cluster.membership.events import AddressChanged, Status
+from gossipchat.cluster.membership.extensions.claims import HEALS, send_heal
+from gossipchat.cluster.membership.extensions.flood import (
     BULK_FRAMES_PER_ROUND,
     MAX_SIZE_WITHOUT_BULK_PACING,
     REPLAY_PERIOD,
     ROUNDS,
     short_alive,
 )
-from gossipchat.gossip.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
-from gossipchat.gossip.wire.memberlist import Alive, Message, Ping, decode, encode
-from gossipchat.gossip.wire.serf import JoinIntent
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Harness, signed_alive
+from gossipchat.cluster.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
+from gossipchat.cluster.wire.memberlist import Alive, Message, Ping, decode, encode
+from gossipchat.cluster.wire.serf import JoinIntent
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Harness, signed_alive
 
 CONFIG = b.quiet_config(probe_interval=9000.0)
 PEERS = (EVE, "ann", "joe")

@@ -4,18 +4,18 @@ import pytest
 from msgspec.structs import replace as replace_field
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LeaveRequest, LinkMade, SendOverLinks, WantLink
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.events import Status, StreamResponseReceived
-from gossipchat.gossip.membership.extensions.heal import (
+from gossipchat.cluster.effects import LeaveRequest, LinkMade, SendOverLinks, WantLink
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.events import Status, StreamResponseReceived
+from gossipchat.cluster.membership.extensions.heal import (
     EXTRA_PING_DURATION,
     LINK_PING_DELAYS,
     RETRY_INTERVAL,
 )
-from gossipchat.gossip.wire.frames import ClaimKind, Claims
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire.frames import ClaimKind, Claims
+from gossipchat.cluster.wire.memberlist import (
     Ack,
     Alive,
     Dead,
@@ -27,9 +27,9 @@ from gossipchat.gossip.wire.memberlist import (
     decode,
     encode,
 )
-from gossipchat.gossip.wire.serf import LeaveIntent
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.wire.serf import LeaveIntent
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

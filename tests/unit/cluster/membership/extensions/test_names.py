@@ -8,17 +8,17 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName, relayed_address
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.events import (
     LeaveDone,
     OpenStream,
     Status,
     StreamFailed,
     StreamResponseReceived,
 )
-from gossipchat.gossip.membership.extensions.names import RESULT_TTL
-from gossipchat.gossip.membership.identity import (
+from gossipchat.cluster.membership.extensions.names import RESULT_TTL
+from gossipchat.cluster.membership.identity import (
     IDENTITY_TAG,
     ROUTE_TAG,
     fallback_name,
@@ -26,7 +26,7 @@ from gossipchat.gossip.membership.identity import (
     verified_key,
     with_route,
 )
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.wire.memberlist import (
     OUR_VSN,
     Ack,
     Dead,
@@ -36,9 +36,9 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     State,
 )
-from gossipchat.gossip.wire.serf import encode_tags
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, ME, Harness, alive, dead
+from gossipchat.cluster.wire.serf import encode_tags
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, ME, Harness, alive, dead
 
 NEW_ADDRESS = Address("10.8.8.8", 7946)
 BOBS_PRIVATE_KEY = b.private_key_of(BOB)

@@ -2,18 +2,18 @@
 
 import pytest
 
-from gossipchat.gossip.effects import Stalled
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Stalled
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import (
     OpenStream,
     Status,
     StreamFailed,
     StreamResponseReceived,
 )
-from gossipchat.gossip.wire.frames import ClaimKind, Claims
-from gossipchat.gossip.wire.memberlist import Ack, Dead, Err, Message
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Harness, dead, suspect
+from gossipchat.cluster.wire.frames import ClaimKind, Claims
+from gossipchat.cluster.wire.memberlist import Ack, Dead, Err, Message
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Harness, dead, suspect
 
 OTHERS = (EVE, "ann", "joe")
 EVES_KEY = b.key_of(EVE)

@@ -6,33 +6,33 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, HandlingFailed, LinkMade, Notify
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.state import LONG_STALL
-from gossipchat.gossip.membership.core.workload import (
+from gossipchat.cluster.effects import Count, HandlingFailed, LinkMade, Notify
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.state import LONG_STALL
+from gossipchat.cluster.membership.core.workload import (
     MAX_WAITING_BYTES,
     STEPS_PER_SLICE,
     Step,
     WorkQueue,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     Effect,
     Status,
     StreamFailed,
     StreamResponseReceived,
     UserEventReceived,
 )
-from gossipchat.gossip.membership.extensions.push_pull import (
+from gossipchat.cluster.membership.extensions.push_pull import (
     LISTS_FOR_NEWCOMERS,
     MAX_CATCH_UPS,
     MEMBERS_CHECKED_PER_STEP,
     catch_up,
     run_periodic_push_pull,
 )
-from gossipchat.gossip.membership.swim.probe import MAX_BACKGROUND_PROBES
-from gossipchat.gossip.wire import serf as wire
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.swim.probe import MAX_BACKGROUND_PROBES
+from gossipchat.cluster.wire import serf as wire
+from gossipchat.cluster.wire.memberlist import (
     BUSY,
     LARGE_PUSH_PULL_MEMBERS,
     NO_NAME,
@@ -47,7 +47,7 @@ from gossipchat.gossip.wire.memberlist import (
     Suspect,
     UserMessage,
 )
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.wire.serf import (
     Coordinate,
     EventsAt,
     JoinIntent,
@@ -58,8 +58,8 @@ from gossipchat.gossip.wire.serf import (
     encode_serf,
     encode_tags,
 )
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

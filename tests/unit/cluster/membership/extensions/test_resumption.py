@@ -1,16 +1,16 @@
 """Test what a node does with old claims when it resumes after a pause."""
 
-from gossipchat.gossip.effects import SendOverLinks
-from gossipchat.gossip.membership.core.state import BACKLOG_PERIOD, LONG_STALL
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.flood import short_alive
-from gossipchat.gossip.membership.extensions.resumption import ACK_WAIT, MAX_PINGS
-from gossipchat.gossip.membership.identity import RUN_TAG, read_tags
-from gossipchat.gossip.wire.frames import ClaimKind, Claims, ShortClaim
-from gossipchat.gossip.wire.memberlist import Ack, Ping, State, encode
-from gossipchat.gossip.wire.serf import encode_tags
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Harness, signed_alive
+from gossipchat.cluster.effects import SendOverLinks
+from gossipchat.cluster.membership.core.state import BACKLOG_PERIOD, LONG_STALL
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.flood import short_alive
+from gossipchat.cluster.membership.extensions.resumption import ACK_WAIT, MAX_PINGS
+from gossipchat.cluster.membership.identity import RUN_TAG, read_tags
+from gossipchat.cluster.wire.frames import ClaimKind, Claims, ShortClaim
+from gossipchat.cluster.wire.memberlist import Ack, Ping, State, encode
+from gossipchat.cluster.wire.serf import encode_tags
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Harness, signed_alive
 
 PAUSE = 5.0
 

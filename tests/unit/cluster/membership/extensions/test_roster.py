@@ -4,21 +4,21 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import RequestRejected, WantLink
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.admission import MAX_NAMES_PER_DEVICE
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.heal import REMOVED_DIAL_INTERVAL
-from gossipchat.gossip.membership.remembered import MAX_DEPARTED, worth_remembering
-from gossipchat.gossip.membership.swim.updates import DEFERRED_CLAIM_TTL
-from gossipchat.gossip.wire import serf as wire
-from gossipchat.gossip.wire.frames import Claims
-from gossipchat.gossip.wire.memberlist import Alive, encode
-from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.events import RosterChanged
+from gossipchat.chat.team.roster.evaluation import TeamRoster
+from gossipchat.chat.team.roster.events import RosterChanged
+from gossipchat.cluster.effects import RequestRejected, WantLink
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.admission import MAX_NAMES_PER_DEVICE
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.heal import REMOVED_DIAL_INTERVAL
+from gossipchat.cluster.membership.remembered import MAX_DEPARTED, worth_remembering
+from gossipchat.cluster.membership.swim.updates import DEFERRED_CLAIM_TTL
+from gossipchat.cluster.wire import serf as wire
+from gossipchat.cluster.wire.frames import Claims
+from gossipchat.cluster.wire.memberlist import Alive, encode
 from testbed.team_builder import TeamBuilder
-from tests.unit.gossip.membership.builders import (
+from tests.unit.cluster.membership.builders import (
     ME,
     MY_ADDRESS,
     Effects,

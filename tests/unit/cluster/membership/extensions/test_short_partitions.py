@@ -3,14 +3,14 @@
 import pytest
 
 from gossipchat.base.containers import batched
-from gossipchat.gossip.effects import SendOverLinks
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.membership.extensions.claims import HEALS
-from gossipchat.gossip.membership.extensions.flood import short_alive
-from gossipchat.gossip.wire.frames import MAX_CLAIMS, ClaimKind, Claims
-from gossipchat.gossip.wire.memberlist import Ack, Ping
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Effects, Harness
+from gossipchat.cluster.effects import SendOverLinks
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.membership.extensions.claims import HEALS
+from gossipchat.cluster.membership.extensions.flood import short_alive
+from gossipchat.cluster.wire.frames import MAX_CLAIMS, ClaimKind, Claims
+from gossipchat.cluster.wire.memberlist import Ack, Ping
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Effects, Harness
 
 CONFIG = b.quiet_config(probe_interval=9000.0)
 FAR_SIDE = b.numbered_names(40)

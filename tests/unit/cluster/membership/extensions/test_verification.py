@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.gossip.effects import WantLink
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.state import GROUP_SIZE
-from gossipchat.gossip.membership.events import OpenStream, SendPacket, Status
-from gossipchat.gossip.membership.extensions.verification import OLD_SUSPECT_PINGS
-from gossipchat.gossip.wire.frames import ClaimKind, Claims
-from gossipchat.gossip.wire.memberlist import Ack, Dead, IndirectPing, Ping, Suspect
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.effects import WantLink
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.core.state import GROUP_SIZE
+from gossipchat.cluster.membership.events import OpenStream, SendPacket, Status
+from gossipchat.cluster.membership.extensions.verification import OLD_SUSPECT_PINGS
+from gossipchat.cluster.wire.frames import ClaimKind, Claims
+from gossipchat.cluster.wire.memberlist import Ack, Dead, IndirectPing, Ping, Suspect
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,
@@ -21,7 +21,7 @@ from tests.unit.gossip.membership.builders import (
     signed_alive,
     suspect,
 )
-from tests.unit.gossip.membership.extensions.verifier import (
+from tests.unit.cluster.membership.extensions.verifier import (
     OTHERS,
     VERIFIER_CONFIG,
     Verifier,

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import (
     OpenStream,
     StreamFailed,
     StreamResponseReceived,
 )
-from gossipchat.gossip.wire.memberlist import Ack
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, Harness, suspect
+from gossipchat.cluster.wire.memberlist import Ack
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, Harness, suspect
 
 VERIFIER_CONFIG = b.quiet_config(probe_interval=900.0)
 """The default settings, with probes so rare that they do not interfere."""

@@ -3,13 +3,13 @@
 import pytest
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LeaveRequest
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import LeaveDone, PersistMember, Status
-from gossipchat.gossip.membership.serf.intents import PRUNE_LEAD, REJOIN_TIMEOUT
-from gossipchat.gossip.wire.frames import Claims
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.effects import LeaveRequest
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import LeaveDone, PersistMember, Status
+from gossipchat.cluster.membership.serf.intents import PRUNE_LEAD, REJOIN_TIMEOUT
+from gossipchat.cluster.wire.frames import Claims
+from gossipchat.cluster.wire.memberlist import (
     Ack,
     Alive,
     Message,
@@ -17,9 +17,9 @@ from gossipchat.gossip.wire.memberlist import (
     UserMessage,
     encode,
 )
-from gossipchat.gossip.wire.serf import JoinIntent, LeaveIntent
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.wire.serf import JoinIntent, LeaveIntent
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.errors import UsageError
-from gossipchat.gossip.membership.serf.patterns import search_regex
+from gossipchat.cluster.membership.serf.patterns import search_regex
 from testbed.tag_patterns import INVALID_IN_GO, MATCHES_IN_GO
 
 HOST_LIST = "|".join(f"^web{number}$" for number in range(100, 210))

@@ -6,25 +6,25 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import LeaveRequest, RequestCompleted, RequestRejected
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.state import LeavePhase
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import LeaveRequest, RequestCompleted, RequestRejected
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.members import LocalNode
+from gossipchat.cluster.membership.core.state import LeavePhase
+from gossipchat.cluster.membership.events import (
     QueryRequest,
     SendPacket,
     Status,
     UserEventReceived,
     UserEventRequest,
 )
-from gossipchat.gossip.membership.identity import fallback_name
-from gossipchat.gossip.membership.serf.queries import (
+from gossipchat.cluster.membership.identity import fallback_name
+from gossipchat.cluster.membership.serf.queries import (
     MAX_REPLY_BYTES,
 )
-from gossipchat.gossip.membership.serf.serf import MAX_QUERY_BYTES
-from gossipchat.gossip.wire import serf as wire
-from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, UserMessage
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.membership.serf.serf import MAX_QUERY_BYTES
+from gossipchat.cluster.wire import serf as wire
+from gossipchat.cluster.wire.memberlist import OUR_VSN, Alive, UserMessage
+from gossipchat.cluster.wire.serf import (
     ACK_FLAG,
     Query,
     QueryResponse,
@@ -33,8 +33,8 @@ from gossipchat.gossip.wire.serf import (
     UserEventMessage,
     encode_serf,
 )
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, ME, Harness, alive, dead
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, ME, Harness, alive, dead
 
 ORIGIN_ADDRESS = b.address_of("asker")
 CAROL = NodeName("carol")

@@ -3,19 +3,19 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import LeaveRequest, RequestCompleted, RequestRejected
-from gossipchat.gossip.membership.core.serf_state import (
+from gossipchat.cluster.effects import LeaveRequest, RequestCompleted, RequestRejected
+from gossipchat.cluster.membership.core.serf_state import (
     CLOCK_RESERVE,
     MIN_LTIME_LIMIT,
     LamportClock,
 )
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.membership.events import (
     PersistCounter,
     UserEventReceived,
     UserEventRequest,
 )
-from gossipchat.gossip.membership.serf.serf import MAX_WAITING_EVENTS, local_state
-from gossipchat.gossip.wire.serf import (
+from gossipchat.cluster.membership.serf.serf import MAX_WAITING_EVENTS, local_state
+from gossipchat.cluster.wire.serf import (
     EventsAt,
     SerfState,
     UserEventMessage,
@@ -23,8 +23,8 @@ from gossipchat.gossip.wire.serf import (
     encode_serf,
     user_message,
 )
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, Harness
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, Harness
 
 
 def event(

@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from gossipchat.gossip.membership.core.broadcasts import BroadcastQueue, Broadcasts
-from gossipchat.gossip.membership.events import SendPacket
-from gossipchat.gossip.wire.memberlist import Alive
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.membership.core.broadcasts import BroadcastQueue, Broadcasts
+from gossipchat.cluster.membership.events import SendPacket
+from gossipchat.cluster.wire.memberlist import Alive
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

@@ -8,20 +8,20 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import UDP_BLOCKED
-from gossipchat.gossip.effects import Notify, Stalled, WarningCleared, WarningRaised
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import MAX_EXTRA_PROBES, ring_position
-from gossipchat.gossip.membership.core.workload import MAX_SLOWDOWN
-from gossipchat.gossip.membership.events import (
+from gossipchat.cluster.effects import Notify, Stalled, WarningCleared, WarningRaised
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.core.members import MAX_EXTRA_PROBES, ring_position
+from gossipchat.cluster.membership.core.workload import MAX_SLOWDOWN
+from gossipchat.cluster.membership.events import (
     OpenStream,
     SendPacket,
     Status,
     StreamFailed,
     StreamResponseReceived,
 )
-from gossipchat.gossip.membership.swim.probe import ISOLATED_SEARCH_WIDTH
-from gossipchat.gossip.wire.memberlist import (
+from gossipchat.cluster.membership.swim.probe import ISOLATED_SEARCH_WIDTH
+from gossipchat.cluster.wire.memberlist import (
     Ack,
     Alive,
     IndirectPing,
@@ -31,9 +31,9 @@ from gossipchat.gossip.wire.memberlist import (
     Suspect,
     encode,
 )
-from gossipchat.gossip.wire.serf import LeaveIntent
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.wire.serf import LeaveIntent
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

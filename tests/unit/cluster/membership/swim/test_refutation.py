@@ -3,15 +3,15 @@
 import pytest
 
 from gossipchat.base.warnings import NETWORK_SETUP
-from gossipchat.gossip.effects import Notify, WarningCleared
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.diagnosis import OWN_DEATHS
-from gossipchat.gossip.membership.core.members import MAX_INCARNATION, LocalNode
-from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.wire.memberlist import Alive, Message, Ping, State
-from gossipchat.gossip.wire.serf import encode_tags
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.effects import Notify, WarningCleared
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.core.diagnosis import OWN_DEATHS
+from gossipchat.cluster.membership.core.members import MAX_INCARNATION, LocalNode
+from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.wire.memberlist import Alive, Message, Ping, State
+from gossipchat.cluster.wire.serf import encode_tags
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

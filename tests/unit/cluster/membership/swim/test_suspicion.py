@@ -2,13 +2,13 @@
 
 import pytest
 
-from gossipchat.gossip.effects import Stalled
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.wire.memberlist import Suspect
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import BOB, EVE, ME, Harness, alive, suspect
+from gossipchat.cluster.effects import Stalled
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
+from gossipchat.cluster.membership.events import Status
+from gossipchat.cluster.wire.memberlist import Suspect
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import BOB, EVE, ME, Harness, alive, suspect
 
 
 @pytest.mark.parametrize(

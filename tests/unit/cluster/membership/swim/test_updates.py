@@ -8,15 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import LeaveRequest
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.config import DAY, MembershipConfig
-from gossipchat.gossip.membership.core.members import MAX_INCARNATION, digest_term
-from gossipchat.gossip.membership.events import MemberForgotten, Status
-from gossipchat.gossip.wire.memberlist import Alive, Dead, Message, State, Suspect
-from gossipchat.gossip.wire.serf import JoinIntent, LeaveIntent, encode_tags
-from tests.unit.gossip.membership import builders as b
-from tests.unit.gossip.membership.builders import (
+from gossipchat.cluster.effects import LeaveRequest
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import DAY, MembershipConfig
+from gossipchat.cluster.membership.core.members import MAX_INCARNATION, digest_term
+from gossipchat.cluster.membership.events import MemberForgotten, Status
+from gossipchat.cluster.wire.memberlist import Alive, Dead, Message, State, Suspect
+from gossipchat.cluster.wire.serf import JoinIntent, LeaveIntent, encode_tags
+from tests.unit.cluster.membership import builders as b
+from tests.unit.cluster.membership.builders import (
     BOB,
     EVE,
     ME,

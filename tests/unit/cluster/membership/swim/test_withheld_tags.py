@@ -1,8 +1,8 @@
 """Tests for the tags that a node has, but does not advertise."""
 
-from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.identity import ROUTE_TAG
-from tests.unit.gossip.membership import builders as b
+from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.identity import ROUTE_TAG
+from tests.unit.cluster.membership import builders as b
 
 
 def test_route_tag_does_not_take_the_room_of_a_withheld_tag() -> None:

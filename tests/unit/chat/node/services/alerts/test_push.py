@@ -11,18 +11,18 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.services.alerts.push import EXPIRED, PushSubscription
-from gossipchat.node.services.alerts.web_push import (
+from gossipchat.chat.node.services.alerts.push import EXPIRED, PushSubscription
+from gossipchat.chat.node.services.alerts.web_push import (
     REQUEST_TIMEOUT,
     PushClient,
     PushError,
     SubscriptionGoneError,
 )
-from gossipchat.node.services.messaging.attention import LastInput
+from gossipchat.chat.node.services.messaging.attention import LastInput
 from testbed.deferreds import result_of
 from testbed.inline import InlineReactor
 from tests.fakes import FakeNode
-from tests.unit.node.builders import outcome
+from tests.unit.chat.node.builders import outcome
 
 
 class SilentNetwork(InlineReactor, MemoryReactorClock):

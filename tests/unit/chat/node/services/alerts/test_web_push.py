@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from gossipchat.node.services.alerts.web_push import (
+from gossipchat.chat.node.services.alerts.web_push import (
     ANONYMOUS_CONTACT,
     PushClient,
     PushError,

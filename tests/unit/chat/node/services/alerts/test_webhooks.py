@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import NotPersistedError, RefusedError, StorageError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Invitation, Kick, Notice, RoleChange
-from gossipchat.node.services.alerts.webhooks import (
+from gossipchat.chat.node.services.alerts.webhooks import (
     MAX_WEBHOOKS,
     AddWebhook,
     Destination,
@@ -23,9 +23,9 @@ from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
-from tests.unit.api.builders import InMemoryClient, stall_requests
-from tests.unit.node.builders import outcome
-from tests.unit.node.services.builders import SharedNode
+from tests.unit.chat.node.builders import outcome
+from tests.unit.chat.node.services.builders import SharedNode
+from tests.unit.server.api.builders import InMemoryClient, stall_requests
 
 OPS = Destination(name="#ops")
 WEB_URL = "http://127.0.0.1:8080/"
