@@ -34,6 +34,9 @@ MAX_SEQ = 2**62
 """The highest sequence number. Queries add arrival numbers to sequence numbers, and
 SQLite silently rounds a sum of 2**63 or more."""
 
+MAX_WALL_MS = 253_402_300_799_999
+"""The last millisecond of the year 9999, which is the latest that datetime supports."""
+
 RELAYED_PREFIX = "fd67:6f73:"
 """The private IPv6 prefix of the addresses of relayed members."""
 
@@ -265,3 +268,8 @@ class Reference(NamedTuple):
     order_key: int | None = None
     """The target's order key, or None if the reference omits it. If the target's
     feed has forked, this distinguishes entries that originally had the same ID."""
+
+
+def clamp_wall_ms(wall_ms: int) -> int:
+    """Clamp a wall time to the range that a log entry's timestamp allows."""
+    return min(max(wall_ms, 0), MAX_WALL_MS)

@@ -15,9 +15,9 @@ from twisted.internet.ssl import CertificateOptions
 
 from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.system.text_input import decode_leniently
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.server.preauth_limits import APPLICATION_PROTOCOLS
 

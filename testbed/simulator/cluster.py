@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, clamp_wall_ms
 from gossipchat.chat.files.events import ReplicasChanged
 from gossipchat.chat.files.machine import FileTransfers
 from gossipchat.chat.model.bodies import Say, SendableBody
@@ -56,7 +56,6 @@ from gossipchat.cluster.effects import (
     TimerFired,
 )
 from gossipchat.cluster.kv.config import KvConfig
-from gossipchat.cluster.log.entry import clamp_wall_ms
 from gossipchat.cluster.log.feed import Author
 from gossipchat.cluster.member.peer import Effect, Event, Peer, transfers_part
 from gossipchat.cluster.membership import events as membership

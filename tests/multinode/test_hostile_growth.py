@@ -18,7 +18,14 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import MAX_EPOCH, MAX_SEQ, EntryId, Reference, SortPosition
+from gossipchat.base.types import (
+    MAX_EPOCH,
+    MAX_SEQ,
+    MAX_WALL_MS,
+    EntryId,
+    Reference,
+    SortPosition,
+)
 from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.node.machines import chat_of
@@ -40,7 +47,7 @@ from gossipchat.chat.protocol.delivery.news import CHECK_INTERVAL, OFFERED_WAIT
 from gossipchat.chat.storage.messages.broadcasts import read_broadcasts
 from gossipchat.chat.storage.messages.threads import find_thread
 from gossipchat.cluster.log.batch import Batch
-from gossipchat.cluster.log.entry import MAX_ORDER_KEY, MAX_WALL_MS
+from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers

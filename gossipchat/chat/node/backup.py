@@ -53,6 +53,7 @@ from gossipchat.base.system.files import (
 )
 from gossipchat.base.system.iso_times import iso_time, parse_iso_time
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
@@ -66,7 +67,6 @@ from gossipchat.chat.storage.engine import database
 from gossipchat.chat.storage.people import read_people
 from gossipchat.cluster.member import kv_file
 from gossipchat.cluster.member.data_dir import lock_data_dir, read_identity
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.state_files import (
     lost_team_advice,
     read_file,

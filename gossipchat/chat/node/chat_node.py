@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StorageError
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.files import events as files
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -69,7 +70,6 @@ from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.cluster.member.monitoring.warning_list import WarningReader
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.replication.events import BatchesErased
 

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from gossipchat.base import warnings
 from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.status import TeamStatus
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.node.datadir import team_files
@@ -29,7 +30,6 @@ from gossipchat.chat.team.sync.machine import TeamMachine
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.driver import Driver
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.wire.keyring import KeyRing
 

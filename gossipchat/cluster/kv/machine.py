@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, clamp_wall_ms
 from gossipchat.base.wording import format_duration, format_size
 from gossipchat.cluster import effects as shared
 from gossipchat.cluster.effects import Count, Moment, SendOverLinks
@@ -39,7 +39,6 @@ from gossipchat.cluster.kv.rows import ROW_OVERHEAD, merge, new_row, size_of, su
 from gossipchat.cluster.kv.saving import Saving
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.log.clock import OrderClock
-from gossipchat.cluster.log.entry import clamp_wall_ms
 from gossipchat.cluster.membership.member_list import MembersChanged
 from gossipchat.cluster.wire.datagrams import DatagramMessage, LatestWrite
 from gossipchat.cluster.wire.frames import (

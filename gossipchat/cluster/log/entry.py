@@ -25,15 +25,13 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId
+from gossipchat.base.types import MAX_SEQ, MAX_WALL_MS, AuthorKey, EntryId
 
 MAX_ENTRY_BYTES = 48 * 1024
 """Maximum size of an encoded entry. The longest text fits together with its tags,
 mentions, padding and encryption."""
 
 MAX_ORDER_KEY = 2**64 - 1
-MAX_WALL_MS = 253_402_300_799_999
-"""The last millisecond of the year 9999, which is the latest that datetime supports."""
 
 BROADCAST_KIND = "broadcast"
 """The kind of entry that carries the library's broadcasts."""
@@ -72,11 +70,6 @@ _HEADER_DECODER = msgspec.msgpack.Decoder(
         _DeletionKey | None,
     ]
 )
-
-
-def clamp_wall_ms(wall_ms: int) -> int:
-    """Clamp a wall time to the range that a log entry's timestamp allows."""
-    return min(max(wall_ms, 0), MAX_WALL_MS)
 
 
 def lock_of(deletion_key: bytes) -> bytes:

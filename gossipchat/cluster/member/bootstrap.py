@@ -7,9 +7,9 @@ import secrets
 import socket
 from random import Random
 
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.member.config.settings import NodeSettings
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Peer, requests_part, transfers_part
 from gossipchat.cluster.member.saved_state import MemberStorage, Remembered

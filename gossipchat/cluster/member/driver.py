@@ -33,10 +33,10 @@ from gossipchat.base.errors import (
     UnfinishedRequestError,
 )
 from gossipchat.base.system.platforms import suspend_aware_clock
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster import effects
 from gossipchat.cluster.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.cluster.member.data_dir import KeyringManager
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.streams import MessageStream
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Effect, Event, Peer

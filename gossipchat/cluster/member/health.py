@@ -16,6 +16,7 @@ from gossipchat.base.status import (
     NodeStatus,
 )
 from gossipchat.base.system.directories import command_for
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import say_that
@@ -41,7 +42,6 @@ from gossipchat.cluster.member.monitoring.limits import (
 from gossipchat.cluster.member.monitoring.log_events import EventLog
 from gossipchat.cluster.member.monitoring.outage_recorder import OutageRecorder
 from gossipchat.cluster.member.monitoring.warning_list import WarningChange, WarningList
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import KV, Peer
 from gossipchat.cluster.member.saved_state import MemberStorage

@@ -24,6 +24,7 @@ from gossipchat.base.errors import (
     short_repr,
 )
 from gossipchat.base.system.data_files import KEY_VALUE_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
@@ -44,7 +45,6 @@ from gossipchat.cluster.member.kv_watch import (
     describe_key,
 )
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Peer, key_value_part
 from gossipchat.cluster.member.resources import Resources

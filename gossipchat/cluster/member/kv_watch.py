@@ -9,9 +9,9 @@ from queue import SimpleQueue
 from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, Watchers
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.wire.frames import FOREVER, Row
 
 PAGE_SIZE = 64

@@ -34,6 +34,7 @@ from gossipchat.base.launch import hash_arguments
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import CheckStatus, NodeStatus
 from gossipchat.base.system.platforms import cpu_architecture
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.effects import LeaveRequest, Started
 from gossipchat.cluster.member import data_dir
@@ -64,7 +65,6 @@ from gossipchat.cluster.member.monitoring.warning_list import WarningList
 from gossipchat.cluster.member.net.connections import (
     TIMEOUT_PHRASES,
     ClockOffsetMeasured,
-    wall_ms,
 )
 from gossipchat.cluster.member.net.proxy import Proxy
 from gossipchat.cluster.member.net.reactor import INodeReactor

@@ -18,6 +18,7 @@ from gossipchat.base.errors import (
     PositionError,
     StorageError,
 )
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import SortPosition
 from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
 from gossipchat.chat.node.machines import chat_of
@@ -51,7 +52,6 @@ from gossipchat.cluster.member.async_utils import (
 )
 from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.driver import SETTLE_TIMEOUT
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.replication.events import JoinReported
 from gossipchat.library.argument_checks import check_since

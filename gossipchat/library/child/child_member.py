@@ -15,9 +15,9 @@ from twisted.logger import Logger, LogLevel
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError, SlowConsumerError
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import UserEvent
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.requests import OnResult
 from gossipchat.cluster.requests.events import Call, CallResult, CancelCall
 from gossipchat.library.argument_checks import check_since

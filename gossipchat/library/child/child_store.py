@@ -2,10 +2,10 @@
 
 from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.member.async_utils import CoalescedCall
 from gossipchat.cluster.member.kv_watch import StoreReader
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.wire.frames import FOREVER
 from gossipchat.library.child.messages import RowsReport
 

@@ -7,7 +7,7 @@ from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests import invites as invite_requests
 from gossipchat.api.requests.base import Request
 from gossipchat.base.errors import RefusedError
-from gossipchat.cluster.member.net.connections import wall_ms
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.server.api.cluster_caller import ClusterCaller, InviteServices
 from gossipchat.server.api.connection import ApiConnection

@@ -18,11 +18,11 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.people.accounts import SessionKind
 from gossipchat.cluster.member.config.settings import is_loopback
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.server.listening import listen_for_frontend
 from gossipchat.server.preauth_limits import (

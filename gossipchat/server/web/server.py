@@ -32,6 +32,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import WEB_CERTIFICATE_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.cluster.member.async_utils import call_if_overdue, deferred
@@ -40,7 +41,6 @@ from gossipchat.cluster.member.net.addresses import (
     DOCUMENTATION_ADDRESSES,
     source_address_for,
 )
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.server.listening import (

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from gossipchat.base.system.iso_times import iso_time
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import NOTICEABLE_DELAY_MS
-from gossipchat.cluster.member.net.connections import wall_ms
 from testbed.lab import NodeProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.push import Phone, PushService

@@ -9,7 +9,7 @@ from math import inf
 
 from msgspec import msgpack
 
-from gossipchat.base.types import MAX_SEQ
+from gossipchat.base.types import MAX_SEQ, clamp_wall_ms
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.presence_types import Profile
 from gossipchat.chat.protocol.core.events import Effect
@@ -17,7 +17,7 @@ from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.team.person import AccountId
 from gossipchat.cluster.effects import Publish
 from gossipchat.cluster.log.batch import Batch
-from gossipchat.cluster.log.entry import Entry, clamp_wall_ms
+from gossipchat.cluster.log.entry import Entry
 from gossipchat.cluster.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 
 PUBLISH_INTERVAL = 1.0

@@ -21,7 +21,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey, FeedId, NodeName
+from gossipchat.base.types import AuthorKey, FeedId, NodeName, clamp_wall_ms
 from gossipchat.chat.model.presence_types import (
     Presence,
     Profile,
@@ -40,7 +40,6 @@ from gossipchat.chat.protocol.presence.profiles import (
 from gossipchat.chat.team.person import AccountId, PersonId
 from gossipchat.cluster.effects import Notify
 from gossipchat.cluster.log.batch import Batch
-from gossipchat.cluster.log.entry import clamp_wall_ms
 from gossipchat.cluster.membership.events import NameChanged, Status
 from gossipchat.cluster.membership.member_list import MembersChanged
 

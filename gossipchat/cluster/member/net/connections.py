@@ -12,7 +12,6 @@ import errno
 import hmac
 import ipaddress
 import sys
-import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -39,8 +38,8 @@ from gossipchat.base.errors import (
     UnreachableError,
 )
 from gossipchat.base.memory import MemoryUsage
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.cluster.log.entry import clamp_wall_ms
 from gossipchat.cluster.member.net.addresses import (
     is_on_lan,
     share_interface,
@@ -85,16 +84,6 @@ TIMEOUT_PHRASES = ("did not accept the connection", "did not respond")
 
 NO_ANSWER_PHRASES = ("refused the connection", "is unreachable", *TIMEOUT_PHRASES)
 """Parts of the errors for an outgoing connection that no node has answered."""
-
-
-def wall_ms() -> int:
-    """
-    Return the current time in milliseconds since the Unix epoch.
-
-    This is the node's only source of wall time. A broken clock is clamped to the years
-    1970 to 9999, which entries, frames, the database and ``datetime`` can all hold.
-    """
-    return clamp_wall_ms(time.time_ns() // 1_000_000)
 
 
 def limit_read_size(transport: Any, *, is_stranger: bool) -> None:

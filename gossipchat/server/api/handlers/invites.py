@@ -10,11 +10,11 @@ from gossipchat.api.requests import invites as schema
 from gossipchat.api.requests.base import Done, Result
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.iso_times import iso_time
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.node.datadir.recovery_key import recovery_key_path
 from gossipchat.chat.node.services.team.enrollment import Enrollment, InviteEffect
 from gossipchat.chat.team.joining.inviter import IssuedInvite
 from gossipchat.chat.team.joining.join_code import JoinCode
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
 from gossipchat.server.api.qr import qr_rows

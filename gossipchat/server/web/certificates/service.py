@@ -30,8 +30,8 @@ from gossipchat.base.system.data_files import (
     ACME_CERTIFICATE_FILE,
     DataFile,
 )
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import CERTIFICATE, Problem
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 from gossipchat.cluster.member.net.transport import ThrottledTcpPort
 from gossipchat.cluster.member.running import RunningMember

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.types import EntryId, Reference
+from gossipchat.base.types import MAX_WALL_MS, EntryId, Reference
 from gossipchat.chat.model.bodies import Reaction, Say, Topic
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
@@ -14,7 +14,6 @@ from gossipchat.chat.model.replies import (
     excerpt_of,
 )
 from gossipchat.chat.model.spans import Text
-from gossipchat.cluster.log.entry import MAX_WALL_MS
 from gossipchat.cluster.log.feed import Author
 from tests.multinode.room_nodes import WALL
 from tests.unit.chat.protocol.builders import (

@@ -12,7 +12,7 @@ from msgpack import packb
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId
+from gossipchat.base.types import MAX_SEQ, MAX_WALL_MS, AuthorKey, EntryId, FeedId
 from gossipchat.cluster.log.batch import (
     MAX_BATCH_ENTRIES,
     Batch,
@@ -21,7 +21,7 @@ from gossipchat.cluster.log.batch import (
     verify_batch,
     verify_chained,
 )
-from gossipchat.cluster.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_WALL_MS, Entry
+from gossipchat.cluster.log.entry import GENESIS, MAX_ENTRY_BYTES, Entry
 from gossipchat.cluster.log.feed import Author
 
 PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))

@@ -31,6 +31,7 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import PUSH_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.notifier import Resumed
@@ -40,7 +41,6 @@ from gossipchat.chat.node.services.people.accounts import Accounts
 from gossipchat.chat.node.services.people.revocations import Revocations
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:

@@ -35,6 +35,7 @@ from gossipchat.base.errors import (
     short_repr,
 )
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import (
     RESTART_SECONDS,
@@ -65,7 +66,6 @@ from gossipchat.chat.team.identity.statements import (
 )
 from gossipchat.chat.team.person import PersonId, PersonKind
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.state_files import read_file
 

@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import StorageError
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.chat.protocol.core.events import (
     BorrowFeed,
@@ -32,7 +33,6 @@ from gossipchat.chat.protocol.delivery.lease import FeedLease, broadcast_ids
 from gossipchat.chat.storage.writing.batch_writer import write_broadcasts
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.cluster.effects import Moment
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 
 

@@ -23,6 +23,7 @@ from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError, StorageError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StorageStatus
 from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.usage import DurationHistogram, FileUsage
 from gossipchat.base.warnings import Problem
@@ -57,7 +58,6 @@ from gossipchat.cluster.member.monitoring.limits import (
     removed_author_warnings,
     retention_warnings,
 )
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.saved_state import LogMachines, Remembered, StorageReport

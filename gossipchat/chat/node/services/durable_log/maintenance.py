@@ -15,6 +15,7 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.system.files import open_unless_symlink
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.storage.config import RetentionConfig
 from gossipchat.chat.storage.engine.database import get_mark, set_mark
@@ -24,7 +25,6 @@ from gossipchat.chat.storage.storage import Storage
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.ranges import Ranges, span
 from gossipchat.cluster.member.async_utils import call_in_worker
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.peer import Event
 from gossipchat.cluster.membership.events import PersistCounter

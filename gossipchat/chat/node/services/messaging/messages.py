@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from gossipchat.base.containers import BoundedDict
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, PageBound
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import (
@@ -40,7 +41,6 @@ from gossipchat.chat.storage.messages.scopes import ConversationScope, Thread
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.effects import BackfillRequest, Gap
 from gossipchat.cluster.member.async_utils import Signal, deferred
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 
 BACKFILL_TIMEOUT = 2.0

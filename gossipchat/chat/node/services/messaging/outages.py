@@ -30,6 +30,7 @@ from twisted.internet.defer import DeferredLock
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import StorageError
 from gossipchat.base.outages import Cause
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import NOTICEABLE_DELAY_MS, AuthorKey, NodeName
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
@@ -53,7 +54,6 @@ from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
 from gossipchat.cluster.member.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
 from gossipchat.cluster.member.monitoring.outages import MemberAbsence
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import Member
 from gossipchat.cluster.membership.remembered import MAX_DEPARTED

@@ -21,6 +21,7 @@ from msgspec import Meta, Struct, msgpack
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MIB
 from gossipchat.base.system.data_files import CHOICES_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -36,7 +37,6 @@ from gossipchat.chat.team.identity.handles import ID_PATTERN
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import COUNTER_BITS, OrderClock, clamp_to_plausible
 from gossipchat.cluster.member.async_utils import Watchers
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.state_files import StateFiles
 
 T = TypeVar("T")

@@ -18,6 +18,7 @@ from gossipchat.base.durations import parse_duration
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.system.local_time import find_zone, local_time, local_zone_name
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.chat.node.services.people.choices import Choice, Choices, Target
 from gossipchat.chat.team.person import PersonId
@@ -27,7 +28,6 @@ from gossipchat.cluster.member.async_utils import (
     Watchers,
     deferred,
 )
-from gossipchat.cluster.member.net.connections import wall_ms
 
 USAGE = "[on|off|TIME|quiet FROM-TO [ZONE]|quiet off]"
 """The arguments that ``DoNotDisturb.run_command`` accepts."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from gossipchat.base import warnings
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.node.services.people.directory import PeopleService
@@ -11,7 +12,6 @@ from gossipchat.chat.node.services.team.roster_text import RosterText
 from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.sync.machine import TeamMachine
-from gossipchat.cluster.member.net.connections import wall_ms
 
 SHOWN_FOR_MS = 3 * 86_400_000
 """Long enough for a weekend. It counts from when this node learned of the device."""

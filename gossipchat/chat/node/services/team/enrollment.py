@@ -39,6 +39,7 @@ from gossipchat.base.system.data_files import (
     TEAM_STATE_FILE,
     DataFile,
 )
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import DEFAULT_PORT, Address, AuthorKey, split_host_port
 from gossipchat.chat.node.datadir.data_switch import (
     commit_switch,
@@ -94,7 +95,6 @@ from gossipchat.cluster.member.config.settings import (
 )
 from gossipchat.cluster.member.data_dir import Identity, read_encryption_key
 from gossipchat.cluster.member.net.addresses import canonical_ip
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.running import RunningMember
 
 if TYPE_CHECKING:

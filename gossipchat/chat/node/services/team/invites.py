@@ -26,6 +26,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.system.data_files import INVITES_FILE
+from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, split_host_port
 from gossipchat.chat.node.machines import is_server, team_of
 from gossipchat.chat.node.services.durable_log.out_of_date import (
@@ -61,7 +62,6 @@ from gossipchat.chat.team.sync.events import AddStatementsRequest
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.config.settings import is_loopback
 from gossipchat.cluster.member.net.addresses import canonical_ip, external_addresses
-from gossipchat.cluster.member.net.connections import wall_ms
 from gossipchat.cluster.member.net.discovery import invite_keyring
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import Status
