@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Self
 
 from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.schema import SCHEMA
 
 
 def memory_database() -> sqlite3.Connection:
@@ -31,7 +32,7 @@ def create_database(path: Path) -> None:
 @cache
 def _memory_template() -> sqlite3.Connection:
     template = sqlite3.connect(":memory:", isolation_level=None)
-    template.executescript(database.SCHEMA)
+    template.executescript(SCHEMA)
     return template
 
 

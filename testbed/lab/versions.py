@@ -75,7 +75,7 @@ _EDITS = (
     ),
     ("api/requests/commands.py", 'PINS = "pins"', 'PINS = "gallery"'),
     (
-        "chat/storage/engine/database.py",
+        "chat/storage/schema/bookkeeping.py",
         "CREATE TABLE marks ",
         "CREATE TABLE later (n); CREATE TABLE marks ",
     ),

@@ -4,7 +4,6 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.protocol.core import events
-from gossipchat.chat.storage.engine.database import NEWS_SCHEMA
 from gossipchat.chat.storage.messages.news_queue import (
     Item,
     NewsKind,
@@ -15,6 +14,7 @@ from gossipchat.chat.storage.messages.news_queue import (
     read_history_ends,
     read_learned_floors,
 )
+from gossipchat.chat.storage.schema.news import NEWS_QUEUE
 from gossipchat.cluster.effects import ExpiredEntries
 from testbed.databases import CopyableDatabase
 
@@ -38,7 +38,7 @@ class SimulatedNews:
         self.history: list[Item] = []
         self.is_fetching_history = False
         self._database = CopyableDatabase()
-        self._database.executescript(NEWS_SCHEMA)
+        self._database.executescript(NEWS_QUEUE)
         self._queue = NewsQueue(self._database, is_withheld)
 
     @property

@@ -23,7 +23,7 @@ from gossipchat.chat.model.presence_types import Profile, SessionState
 from gossipchat.chat.protocol.core.encryption import RoomKey
 from gossipchat.chat.protocol.core.room_roster import RoomChange
 from gossipchat.chat.protocol.core.shared_items import ItemKind
-from gossipchat.chat.storage.engine.database import SCHEMA
+from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.team.identity.statements import NameStatement, ServerProfile
 from gossipchat.cluster.member import kv_file
 from gossipchat.cluster.member.config.settings import NodeSettings

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import Address
 from gossipchat.chat.node.datadir.team_files import FORMAT_VERSION
-from gossipchat.chat.storage.engine.database import SCHEMA_VERSION, connect
+from gossipchat.chat.storage.engine.database import connect
 from gossipchat.chat.storage.log.local_feed import renew_marker
+from gossipchat.chat.storage.schema import SCHEMA_VERSION
 from gossipchat.chat.team.joining.join_code import JoinCode
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone

@@ -7,11 +7,9 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageError
-from gossipchat.chat.storage.engine.database import (
-    SCHEMA_VERSION,
-    SEARCH_INDEX,
-    connect,
-)
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.schema import SCHEMA_VERSION
+from gossipchat.chat.storage.schema.search import SEARCH_INDEX
 from gossipchat.chat.storage.storage import Storage
 from gossipchat.cluster.kv.events import Marks, SaveRows
 from gossipchat.cluster.member.kv_file import KeyValueFile

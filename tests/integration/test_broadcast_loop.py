@@ -11,7 +11,7 @@ from threading import get_ident
 import pytest
 
 from gossipchat import BroadcastId, Cluster
-from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.log.local_feed import MAX_ALARMS
 from gossipchat.cluster.replication.config import ReplicationConfig
 from tests.integration.support import IntegrationTestCase

@@ -40,7 +40,7 @@ from gossipchat.chat.node.services.alerts.webhooks import (
 )
 from gossipchat.chat.node.services.people.accounts import SessionKind
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.log.local_feed import renew_marker
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.chat.team.joining.inviter import IssuedInvite

@@ -64,7 +64,9 @@ from gossipchat.chat.node.datadir.team_files import read_team
 from gossipchat.chat.node.services.alerts.webhooks import read_webhooks
 from gossipchat.chat.node.services.people.accounts import read_sessions
 from gossipchat.chat.storage.engine import database
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.people import read_people
+from gossipchat.chat.storage.schema import SCHEMA_VERSION
 from gossipchat.cluster.member import kv_file
 from gossipchat.cluster.member.data_dir import lock_data_dir, read_identity
 from gossipchat.cluster.member.state_files import (
@@ -79,7 +81,7 @@ DATABASE = DATABASE_FILE.name
 KEY_VALUE_STORE = KEY_VALUE_FILE.name
 
 SCHEMA_VERSIONS = {
-    DATABASE: database.SCHEMA_VERSION,
+    DATABASE: SCHEMA_VERSION,
     KEY_VALUE_STORE: kv_file.SCHEMA_VERSION,
 }
 """The SQLite files, and the newest format of each that this release can read."""
@@ -407,7 +409,7 @@ def _finish_copy(copy: sqlite3.Connection) -> None:
             f" stop the node, delete {DATABASE}.marker, and start the node"
         )
     # The restored node must not dismiss its missing marker as another false alarm.
-    database.set_mark(copy, "alarms", 0)
+    set_mark(copy, "alarms", 0)
     copy.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 

@@ -38,14 +38,13 @@ from gossipchat.chat.protocol.core.shared_items import (
     message_key_name,
     page_in,
 )
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    get_mark,
+from gossipchat.chat.storage.engine.columns import (
     pack_devices,
-    set_mark,
     to_signed,
     unpack_devices,
 )
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.log.feeds import read_batch
 from gossipchat.chat.storage.reading.read_sets import merge_page
 from gossipchat.chat.team.person import AccountId

@@ -14,10 +14,13 @@ from gossipchat.base.system.wal_index import has_lost_commits
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.storage import repair, startup
 from gossipchat.chat.storage.engine import database
-from gossipchat.chat.storage.engine.database import fetch_value, get_mark, set_mark
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.log import local_feed
 from gossipchat.chat.storage.messages import search
 from gossipchat.chat.storage.repair import Loss
+from gossipchat.chat.storage.schema import OPTIONAL_INDEXES
+from gossipchat.chat.storage.schema.messages import CHECKSUMS
 from gossipchat.chat.storage.startup import StoredState
 from gossipchat.chat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
 from gossipchat.chat.storage.writing.tables import LogTables
@@ -107,7 +110,7 @@ def _load_state(
     # Release 1.0.0 does not create these indexes. Queries are only slower without them,
     # so a full disk must not stop the node here.
     with suppress(sqlite3.DatabaseError):
-        connection.executescript(database.OPTIONAL_INDEXES)
+        connection.executescript(OPTIONAL_INDEXES)
 
     salvage_name = get_mark(connection, "salvage")
     if salvage_name and path_exists(path.with_name(salvage_name)):
@@ -128,6 +131,6 @@ def _add_checksums_table(connection: sqlite3.Connection) -> None:
     if fetch_value(connection, "SELECT 1 FROM sqlite_schema WHERE name = 'checksums'"):
         return
     connection.executescript(
-        f"BEGIN IMMEDIATE; {database.CHECKSUMS_SCHEMA}"
+        f"BEGIN IMMEDIATE; {CHECKSUMS}"
         " REPLACE INTO marks SELECT 'unchecked', max(n) FROM entries; COMMIT"
     )

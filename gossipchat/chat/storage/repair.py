@@ -34,11 +34,10 @@ from gossipchat.chat.storage.engine.database import (
     connect,
     create,
     fetch_value,
-    get_mark,
     prepare,
-    set_mark,
     stat_file,
 )
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.messages.actions import ACTION_COLUMNS
 from gossipchat.chat.storage.messages.erasure import read_deletions, write_deletions
 from gossipchat.chat.storage.messages.rows import try_decode_message

@@ -26,11 +26,8 @@ from gossipchat.base.types import FeedId
 from gossipchat.chat.model.message import StreamPosition
 from gossipchat.chat.protocol.core.events import News
 from gossipchat.chat.storage.config import RetentionConfig
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.messages import search
 from gossipchat.chat.storage.messages.news import NewsTables
 from gossipchat.chat.storage.retention_clock import RetentionClock

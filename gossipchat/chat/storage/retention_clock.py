@@ -3,7 +3,7 @@
 import sqlite3
 
 from gossipchat.chat.storage.config import RetentionConfig
-from gossipchat.chat.storage.engine.database import get_mark, set_mark
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 
 MAX_STEP_FRACTION = 1 / 10
 """The part of ``max_age`` that one jump of the wall clock can count for."""

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.entries import revoked_in
-from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
 from gossipchat.chat.storage.log.feeds import read_batches_by
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.feed import PERMANENT_EPOCHS

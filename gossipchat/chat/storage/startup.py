@@ -14,12 +14,8 @@ from gossipchat.chat.protocol.core.events import (
     RememberRoom,
     StoredChat,
 )
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    get_mark,
-    set_mark,
-    stat_file,
-)
+from gossipchat.chat.storage.engine.database import fetch_value, stat_file
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.handovers import read_shared_items
 from gossipchat.chat.storage.log.feeds import read_feeds
 from gossipchat.chat.storage.log.local_feed import read_local_end

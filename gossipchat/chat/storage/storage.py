@@ -43,7 +43,7 @@ from gossipchat.chat.protocol.core import events
 from gossipchat.chat.storage import repair, revocations, startup
 from gossipchat.chat.storage.decoders import prepare_decoding
 from gossipchat.chat.storage.engine import database, reserve
-from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.log import local_feed
 from gossipchat.chat.storage.messages.originals import Keys
 from gossipchat.chat.storage.messages.reader import Reader

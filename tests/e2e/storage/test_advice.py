@@ -20,7 +20,8 @@ import pytest
 
 import gossipchat
 from gossipchat.base.system.data_files import DATA_FILES, IfDamaged
-from gossipchat.chat.storage.engine.database import connect, get_mark
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.cluster.member.monitoring.warning_list import COPIED_KEY_DETAIL
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import UnconfiguredNode, found_team, invite, start_alone

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat import Cluster, PartialBroadcastError, PositionError, StorageError
-from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.engine.marks import set_mark
 from testbed.lab import Lab
 from testbed.lab.disks import disk_with_power_switch, fill, small_disk
 from testbed.lab.lab_process import Program

@@ -9,7 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from selenium.webdriver.common.keys import Keys
 
 from gossipchat.base.types import NodeName
-from gossipchat.chat.storage.engine.database import connect, set_mark
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.cluster.wire.frames import Frame, Want, encode_frame
 from gossipchat.cluster.wire.keyring import format_key
 from testbed.lab import Lab, NodeProcess

@@ -1,1 +1,1 @@
-"""The SQLite database itself. Start reading at the schema in ``database``."""
+"""Connections to SQLite, and what all queries share. Start at ``database``."""

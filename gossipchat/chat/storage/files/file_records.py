@@ -17,7 +17,8 @@ from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.attachments import FileRecord
 from gossipchat.chat.model.entries import EntryKind, try_decode
-from gossipchat.chat.storage.engine.database import fetch_value, to_unsigned
+from gossipchat.chat.storage.engine.columns import to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.cluster.log.batch import Batch
 
 _KEY_BYTES = 32

@@ -6,13 +6,10 @@ from contextlib import suppress
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.chat.storage.engine.database import (
-    PREV_HASH,
-    fetch_value,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.log.batch_rows import BatchRow, check_row
+from gossipchat.chat.storage.schema.log import PREV_HASH
 from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.cluster.log.feed import Feed, Root, Segment
 

@@ -22,12 +22,9 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.files import sync_directory
 from gossipchat.base.types import FeedId
 from gossipchat.chat.protocol.core.events import StoredBatch
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    get_mark,
-    set_mark,
-    to_signed,
-)
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.team.person import OWNER
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.feed import Feed, FeedEnd

@@ -24,16 +24,12 @@ from gossipchat.chat.model.bodies import Replacing, RuleChange
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import sets_rule, winning_change
 from gossipchat.chat.protocol.core.events import JudgeActions
-from gossipchat.chat.storage.engine.database import (
-    IS_UNPROVEN,
-    fetch_value,
-    get_mark,
-    set_mark,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.log.feeds import read_branches, read_tip
 from gossipchat.chat.storage.messages.rows import try_decode_message
+from gossipchat.chat.storage.schema.rules import IS_UNPROVEN
 from gossipchat.chat.team.roster.admins import Admins
 from gossipchat.cluster.effects import Rename
 from gossipchat.cluster.log.feed import Feed

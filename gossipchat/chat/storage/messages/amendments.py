@@ -40,14 +40,7 @@ from gossipchat.chat.model.message import ChatMessage, MessageChange
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.chat.model.rules import Rule, subject_of
 from gossipchat.chat.protocol.core.deletions import empty_body
-from gossipchat.chat.storage.engine.database import (
-    IS_PIN,
-    IS_REMOVAL,
-    TARGET_ORDER_KEY,
-    kind_in,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
 from gossipchat.chat.storage.messages.reader import (
     NEWEST_FIRST,
     Reader,
@@ -59,6 +52,12 @@ from gossipchat.chat.storage.messages.scopes import (
     scope_filter,
 )
 from gossipchat.chat.storage.messages.shared_results import size_of_messages
+from gossipchat.chat.storage.schema.messages import (
+    IS_PIN,
+    IS_REMOVAL,
+    TARGET_ORDER_KEY,
+    kind_in,
+)
 from gossipchat.chat.team.person import PersonId
 
 MAX_TARGETS_PER_QUERY = 500

@@ -33,13 +33,9 @@ from gossipchat.base.memory import text_size
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.protocol.core.decoding import decode_broadcasts
 from gossipchat.chat.protocol.core.events import Broadcast
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    get_mark,
-    set_mark,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.messages.news_queue import (
     Item,
     NewsKind,

@@ -4,9 +4,10 @@ Find the position at which a conversation was closed. It is shared as an order k
 
 from gossipchat.chat.model.bodies import HISTORY_KINDS
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.storage.engine.database import kind_in, to_signed, to_unsigned
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.scopes import scope_filter
+from gossipchat.chat.storage.schema.messages import kind_in
 
 MAX_EXAMINED_AFTER_CLOSING = 1000
 

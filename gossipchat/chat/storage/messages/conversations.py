@@ -13,7 +13,6 @@ from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rule
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.storage.engine.database import IS_TOPIC, kind_in
 from gossipchat.chat.storage.messages.reader import MAX_INTEGER, NEWEST_FIRST, Reader
 from gossipchat.chat.storage.messages.rows import conversation_from_id
 from gossipchat.chat.storage.messages.scopes import (
@@ -21,6 +20,7 @@ from gossipchat.chat.storage.messages.scopes import (
     conversations_in,
     scope_filter,
 )
+from gossipchat.chat.storage.schema.messages import IS_TOPIC, kind_in
 from gossipchat.chat.team.person import PersonId
 
 MAX_CONVERSATIONS = 10_000

@@ -28,8 +28,7 @@ from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core.discarded import digest_of, valid_names
 from gossipchat.chat.protocol.core.events import ApplyRemoval, StoredName, records_in
-from gossipchat.chat.storage.engine.database import (
-    REBUILD_FOLLOWERS,
+from gossipchat.chat.storage.engine.columns import (
     pack_reference,
     to_signed,
     to_unsigned,
@@ -40,6 +39,7 @@ from gossipchat.chat.storage.messages.rows import (
     message_from_row,
     select_messages,
 )
+from gossipchat.chat.storage.schema.threads import REBUILD_FOLLOWERS
 from gossipchat.chat.team.identity.statements import MAX_FORMER_DEVICE_NUMBER
 from gossipchat.chat.team.person import OWNER
 from gossipchat.cluster.log.chains import ValidRanges, is_still_valid

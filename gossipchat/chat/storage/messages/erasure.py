@@ -46,12 +46,12 @@ from gossipchat.chat.protocol.core.deletions import (
     placeholder_for,
 )
 from gossipchat.chat.protocol.core.events import StoredBatch
-from gossipchat.chat.storage.engine.database import (
+from gossipchat.chat.storage.engine.columns import (
     pack_reference,
-    set_mark,
     to_signed,
     to_unsigned,
 )
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.messages.rows import (
     body_from_columns,
     message_from_row,

@@ -22,7 +22,8 @@ from msgspec import msgpack
 from gossipchat.base.containers import batched
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import fetch_value, to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
 
 MAX_PARENTS_PER_QUERY = 512
 

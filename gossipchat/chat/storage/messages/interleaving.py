@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Literal, NamedTuple
 
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
 from gossipchat.chat.storage.messages.pages import build_page, resolve_date
 from gossipchat.chat.storage.messages.reader import MAX_INTEGER, OLDEST_FIRST, Reader
 from gossipchat.chat.storage.messages.scopes import ConversationScope, scope_filter

@@ -5,7 +5,7 @@ import sqlite3
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import to_unsigned
+from gossipchat.chat.storage.engine.columns import to_unsigned
 from gossipchat.chat.storage.messages.reader import NEWEST_FIRST
 from gossipchat.chat.storage.messages.scopes import scope_filter
 

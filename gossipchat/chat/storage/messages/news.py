@@ -17,13 +17,9 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.protocol.core import events
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
-    get_mark,
-    set_mark,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.messages.actions import has_due_actions
 from gossipchat.chat.storage.messages.broadcasts import (
     UNKNOWN_MS,

@@ -26,7 +26,8 @@ from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core.events import StoredBatch, WaitingFeed
-from gossipchat.chat.storage.engine.database import fetch_value, to_signed, to_unsigned
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.cluster.effects import MAX_LEARNED_FLOORS, ExpiredEntries, HistoryEnd
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.ranges import Ranges, span
@@ -173,7 +174,7 @@ class NewsQueue:
     The news that is waiting for its turn. Use this inside a transaction.
 
     Args:
-        database: A connection to a database with ``NEWS_SCHEMA``.
+        database: A connection to a database with ``schema.news.NEWS_QUEUE``.
         is_withheld: Returns whether the entry with a signed ID and an arrival number is
             still expected to become a visible message.
     """

@@ -37,7 +37,8 @@ from gossipchat.chat.protocol.core.encryption import (
 from gossipchat.chat.protocol.core.local_devices import LocalDevices
 from gossipchat.chat.protocol.core.shared_items import message_key_name
 from gossipchat.chat.room_names import room_name
-from gossipchat.chat.storage.engine.database import fetch_value, to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,

@@ -32,16 +32,9 @@ from gossipchat.chat.model.message import (
     ExpiryNotice,
     StreamPosition,
 )
-from gossipchat.chat.storage.engine.database import (
-    IS_PIN,
-    IS_TOPIC,
-    MAY_HAVE_ATTACHMENT,
-    fetch_value,
-    get_mark,
-    kind_in,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.messages.amendments import (
     apply_amendments,
     read_target,
@@ -62,6 +55,12 @@ from gossipchat.chat.storage.messages.scopes import (
     scope_filter,
 )
 from gossipchat.chat.storage.messages.shared_results import size_of_messages
+from gossipchat.chat.storage.schema.messages import (
+    IS_PIN,
+    IS_TOPIC,
+    MAY_HAVE_ATTACHMENT,
+    kind_in,
+)
 from gossipchat.cluster.effects import Gap
 
 MAX_PAGE_BYTES = 4 * 1024 * 1024

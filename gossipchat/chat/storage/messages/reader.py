@@ -21,13 +21,12 @@ from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core.deletions import without_content
 from gossipchat.chat.protocol.core.encryption import Envelope
-from gossipchat.chat.storage.engine.database import (
-    FILE_SUFFIXES,
+from gossipchat.chat.storage.engine.columns import (
     pack_reference,
-    stat_file,
     to_signed,
     to_unsigned,
 )
+from gossipchat.chat.storage.engine.database import FILE_SUFFIXES, stat_file
 from gossipchat.chat.storage.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,

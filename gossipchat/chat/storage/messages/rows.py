@@ -44,7 +44,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
 from gossipchat.chat.protocol.core.decoding import formatting_of
 from gossipchat.chat.protocol.core.deletions import empty_body
-from gossipchat.chat.storage.engine.database import EVERYONE, to_signed, to_unsigned
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.schema.threads import EVERYONE
 from gossipchat.chat.team.person import PersonId
 
 DAMAGED_TEXT = "[This text is damaged on disk]"

@@ -10,7 +10,7 @@ from msgspec import Struct
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.conversation_info import ConversationKind
-from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
 from gossipchat.chat.team.person import PersonId
 
 

@@ -32,13 +32,8 @@ from gossipchat.chat.model.bodies import Edit, MessageKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, Term, mark_matches, matches
 from gossipchat.chat.model.words import search_form
-from gossipchat.chat.storage.engine.database import (
-    IS_SEARCHED,
-    SEARCH_INDEX,
-    SHARD_SIZE,
-    fetch_value,
-    to_signed,
-)
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.messages.amendments import apply_amendments, read_target
 from gossipchat.chat.storage.messages.pages import PageLimiter
 from gossipchat.chat.storage.messages.reader import Reader, in_display_order
@@ -49,6 +44,7 @@ from gossipchat.chat.storage.messages.scopes import (
     conversations_in,
     scope_filter,
 )
+from gossipchat.chat.storage.schema.search import IS_SEARCHED, SEARCH_INDEX, SHARD_SIZE
 from gossipchat.chat.team.person import PersonId
 
 INDEX_STEP = 1000

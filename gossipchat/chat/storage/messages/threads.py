@@ -17,14 +17,12 @@ from gossipchat.base.types import MAX_SEQ, EntryId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import (
-    EVERYONE,
-    IS_MEMBER,
-    fetch_value,
+from gossipchat.chat.storage.engine.columns import (
     pack_reference,
     to_signed,
     to_unsigned,
 )
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.messages.amendments import read_message, summarize_thread
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.rows import conversation_from_id
@@ -34,6 +32,8 @@ from gossipchat.chat.storage.messages.scopes import (
     Thread,
     conversations_in,
 )
+from gossipchat.chat.storage.schema.rules import IS_MEMBER
+from gossipchat.chat.storage.schema.threads import EVERYONE
 from gossipchat.chat.team.person import PersonId
 
 MAX_EXAMINED_THREADS = 1000

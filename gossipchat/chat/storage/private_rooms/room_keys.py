@@ -40,16 +40,14 @@ from gossipchat.chat.protocol.core.shared_items import (
     MAX_ROOM_KEYS_PER_ENTRY,
     SharedRoomKeys,
 )
-from gossipchat.chat.storage.engine.database import (
-    IS_ROOM_KEY,
-    fetch_value,
-    get_mark,
+from gossipchat.chat.storage.engine.columns import (
     pack_devices,
-    set_mark,
     to_signed,
     to_unsigned,
     unpack_devices,
 )
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.log.feeds import read_batch, read_branches, read_tip
 from gossipchat.chat.storage.private_rooms.room_records import (
     add_room,
@@ -58,6 +56,7 @@ from gossipchat.chat.storage.private_rooms.room_records import (
     number_change,
     read_rooms_checked,
 )
+from gossipchat.chat.storage.schema.private_rooms import IS_ROOM_KEY
 from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.cluster.log.chains import (
     Anchor,

@@ -32,14 +32,10 @@ from gossipchat.chat.protocol.core.events import (
 )
 from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.storage.engine.database import (
-    AFFECTS_MEMBERS,
-    IS_ROOM_KEY,
-    fetch_value,
-    get_mark,
-    to_signed,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark
+from gossipchat.chat.storage.schema.private_rooms import AFFECTS_MEMBERS, IS_ROOM_KEY
 from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import (
     UnreadableStatementError,

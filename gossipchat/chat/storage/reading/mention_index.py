@@ -18,16 +18,13 @@ from gossipchat.base.types import AuthorKey, EntryId, Reference
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import (
-    EVERYONE,
-    IS_MEMBER,
-    kind_in,
-    pack_reference,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import pack_reference, to_unsigned
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.rows import reply_marker
 from gossipchat.chat.storage.messages.scopes import scope_filter
+from gossipchat.chat.storage.schema.messages import kind_in
+from gossipchat.chat.storage.schema.rules import IS_MEMBER
+from gossipchat.chat.storage.schema.threads import EVERYONE
 from gossipchat.chat.team.person import PersonId
 
 MAX_CANDIDATES = 1000

@@ -16,7 +16,7 @@ from gossipchat.chat.model.bodies import Amendment, Topic, kinds_of
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import get_mark, kind_in, set_mark
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.messages.pages import bound_condition, build_page
 from gossipchat.chat.storage.messages.reader import OLDEST_FIRST, Reader
 from gossipchat.chat.storage.messages.rows import conversation_from_id
@@ -31,6 +31,7 @@ from gossipchat.chat.storage.reading.unread import (
     UnreadQuery,
     unread_filter,
 )
+from gossipchat.chat.storage.schema.messages import kind_in
 from gossipchat.chat.team.person import PersonId
 
 END_OF_TIME = 2**62

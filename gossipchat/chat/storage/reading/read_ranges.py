@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.protocol.core.shared_items import AUTHOR_PREFIX_BYTES, ReadRange
-from gossipchat.chat.storage.engine.database import to_unsigned
+from gossipchat.chat.storage.engine.columns import to_unsigned
 from gossipchat.chat.storage.log.feeds import read_ranges
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.scopes import scope_filter

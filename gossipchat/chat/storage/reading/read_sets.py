@@ -33,13 +33,13 @@ from gossipchat.chat.protocol.core.shared_items import (
     ReadPage,
     ReadRange,
 )
-from gossipchat.chat.storage.engine.database import (
-    fetch_value,
+from gossipchat.chat.storage.engine.columns import (
     pack_devices,
     to_signed,
     to_unsigned,
     unpack_devices,
 )
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 

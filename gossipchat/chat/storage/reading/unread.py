@@ -35,12 +35,8 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom, is_dire
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
-from gossipchat.chat.storage.engine.database import (
-    EVERYONE,
-    fetch_value,
-    kind_in,
-    to_signed,
-)
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.messages.amendments import (
     apply_amendments,
     removed_among,
@@ -81,6 +77,8 @@ from gossipchat.chat.storage.reading.read_sets import (
     Skippable,
     read_bookmark,
 )
+from gossipchat.chat.storage.schema.messages import kind_in
+from gossipchat.chat.storage.schema.threads import EVERYONE
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 from gossipchat.cluster.log.ranges import Ranges, span

@@ -22,7 +22,8 @@ from gossipchat.chat.protocol.core import events
 from gossipchat.chat.protocol.core.deletions import erased_arrivals
 from gossipchat.chat.protocol.core.events import Persist, StoredBatch
 from gossipchat.chat.storage.branches import has_other_entry, last_to_move, move_entries
-from gossipchat.chat.storage.engine.database import get_mark, to_signed, to_unsigned
+from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.files.file_records import file_record_rows
 from gossipchat.chat.storage.log.local_feed import record_local_end
 from gossipchat.chat.storage.messages.erasure import edit_rows

@@ -11,7 +11,9 @@ from msgspec import Struct
 
 from gossipchat.base.types import FeedId
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.storage.engine.database import fetch_value, set_mark, to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.messages.rows import conversation_columns
 
 WAL_BYTES_PER_ROW = 1_500

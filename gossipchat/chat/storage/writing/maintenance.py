@@ -16,7 +16,7 @@ from gossipchat.base.errors import StorageError
 from gossipchat.base.system.database_errors import ERROR_MESSAGES, error_code
 from gossipchat.chat.protocol.core.events import NewsExpired
 from gossipchat.chat.storage.config import RetentionConfig
-from gossipchat.chat.storage.engine.database import set_mark
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.messages import search
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.search import INDEX_STEP

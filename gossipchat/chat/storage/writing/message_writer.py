@@ -22,15 +22,13 @@ from gossipchat.chat.model.bodies import WithText
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import searchable_text
 from gossipchat.chat.protocol.core.events import Persist
-from gossipchat.chat.storage.engine.database import (
-    INDEX_BYTES_PER_TEXT_BYTE,
-    IS_DUE,
-    fetch_value,
+from gossipchat.chat.storage.engine.columns import (
     pack_reference,
-    set_mark,
     to_signed,
     to_unsigned,
 )
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.messages.erasure import Eraser
 from gossipchat.chat.storage.messages.held_replies import HeldReplies
 from gossipchat.chat.storage.messages.lateness import Lateness
@@ -45,6 +43,8 @@ from gossipchat.chat.storage.messages.rows import (
     try_decode_message,
 )
 from gossipchat.chat.storage.messages.threads import register_thread
+from gossipchat.chat.storage.schema.messages import IS_DUE
+from gossipchat.chat.storage.schema.search import INDEX_BYTES_PER_TEXT_BYTE
 from gossipchat.chat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
     Row,

@@ -14,9 +14,9 @@ from gossipchat.chat.model.bodies import Join, MessageKind, Void
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core import events
 from gossipchat.chat.storage import private_data
-from gossipchat.chat.storage.engine.database import IS_DUE
 from gossipchat.chat.storage.messages import discarding
 from gossipchat.chat.storage.messages.actions import has_due_actions
+from gossipchat.chat.storage.schema.messages import IS_DUE
 from gossipchat.chat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
 )

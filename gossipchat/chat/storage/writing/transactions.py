@@ -21,7 +21,8 @@ from gossipchat.base.system.database_errors import (
     has_free_space,
     to_storage_error,
 )
-from gossipchat.chat.storage.engine.database import set_mark, stat_file
+from gossipchat.chat.storage.engine.database import stat_file
+from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.writing.batch_writer import rename_feed
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.chat.storage.writing.wal import WriteAheadLog

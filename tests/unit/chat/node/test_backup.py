@@ -17,7 +17,8 @@ from gossipchat.chat.node.backup import (
     stream_backup,
     write_backup,
 )
-from gossipchat.chat.storage.engine.database import SCHEMA_VERSION, connect
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.schema import SCHEMA_VERSION
 from gossipchat.cluster.kv.events import Marks, SaveRows
 from gossipchat.cluster.member import kv_file
 from gossipchat.cluster.member.data_dir import read_identity

@@ -33,12 +33,8 @@ from gossipchat.chat.protocol.core.events import (
 )
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.storage.config import RetentionConfig
-from gossipchat.chat.storage.engine.database import (
-    SHARD_SIZE,
-    connect,
-    fetch_value,
-    to_unsigned,
-)
+from gossipchat.chat.storage.engine.columns import to_unsigned
+from gossipchat.chat.storage.engine.database import connect, fetch_value
 from gossipchat.chat.storage.messages.amendments import read_message
 from gossipchat.chat.storage.messages.pages import read_messages
 from gossipchat.chat.storage.messages.reader import Reader
@@ -46,6 +42,7 @@ from gossipchat.chat.storage.messages.rows import conversation_from_id, message_
 from gossipchat.chat.storage.messages.scopes import Scope
 from gossipchat.chat.storage.messages.search import indexed_up_to, search, update_index
 from gossipchat.chat.storage.retention import Step
+from gossipchat.chat.storage.schema.search import SHARD_SIZE
 from gossipchat.chat.storage.startup import StoredState
 from gossipchat.chat.storage.storage import MAX_IDLE_BACKLOG, Storage
 from gossipchat.chat.storage.writing.facts import Fact

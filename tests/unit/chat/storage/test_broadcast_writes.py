@@ -8,8 +8,8 @@ import pytest
 
 from gossipchat.base.errors import StorageError
 from gossipchat.chat.protocol.core.events import News, Persist, StoredBatch
-from gossipchat.chat.storage.engine.database import SCHEMA
 from gossipchat.chat.storage.messages.broadcasts import RANDOM_BITS
+from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.storage.writing.batch_writer import write_batches, write_broadcasts
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.cluster.effects import HistoryEnd

@@ -16,7 +16,8 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.chat.protocol.core.shared_items import Following, ReadRange
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.storage.engine.database import SCHEMA, fetch_value, get_mark
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.messages.amendments import read_message
 from gossipchat.chat.storage.messages.conversations import (
     last_arrival,
@@ -49,6 +50,7 @@ from gossipchat.chat.storage.reading.unread import (
     recent_mentions,
     with_bookmark,
 )
+from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import Entry
 from tests.unit.chat.storage.builders import (

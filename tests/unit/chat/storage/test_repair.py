@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageCorruptError, StorageError
-from gossipchat.chat.storage.engine.database import connect, get_mark
+from gossipchat.chat.storage.engine.database import connect
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.log.local_feed import MARKER_SUFFIX
 from gossipchat.chat.storage.messages.pages import read_history
 from gossipchat.chat.storage.messages.rows import DAMAGED_TEXT

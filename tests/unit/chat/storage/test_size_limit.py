@@ -16,7 +16,7 @@ from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
 from gossipchat.chat.protocol.core.events import Persist, records_in
 from gossipchat.chat.protocol.core.room_roster import RoomTerms
 from gossipchat.chat.storage.config import MIN_MAX_BYTES, RetentionConfig
-from gossipchat.chat.storage.engine.database import get_mark
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.private_rooms.room_records import (
     RoomRecords,
     read_room_records,

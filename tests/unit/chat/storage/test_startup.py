@@ -12,15 +12,12 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import StorageError
 from gossipchat.base.types import MAX_SEQ, Address, NodeName
-from gossipchat.chat.storage.engine.database import (
-    SCHEMA_VERSION,
-    check_sqlite_version,
-    prepare,
-)
+from gossipchat.chat.storage.engine.database import check_sqlite_version, prepare
 from gossipchat.chat.storage.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
 )
+from gossipchat.chat.storage.schema import SCHEMA_VERSION
 from gossipchat.chat.storage.writing.facts import trim_members
 from gossipchat.cluster.log.feed import Feed, Segment
 from gossipchat.cluster.membership.events import (

@@ -18,7 +18,7 @@ from gossipchat.base.system.files import open_unless_symlink
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.storage.config import RetentionConfig
-from gossipchat.chat.storage.engine.database import get_mark, set_mark
+from gossipchat.chat.storage.engine.marks import get_mark, set_mark
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.repair import salvage, salvage_arrivals, write_arrivals
 from gossipchat.chat.storage.storage import Storage

@@ -22,7 +22,8 @@ from gossipchat.chat.protocol.core.events import (
     RemovalApplied,
     StoredBatch,
 )
-from gossipchat.chat.storage.engine.database import fetch_value, get_mark
+from gossipchat.chat.storage.engine.database import fetch_value
+from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.messages.amendments import read_message
 from gossipchat.chat.storage.messages.erasure import (
     MAX_BATCHES_PER_STEP,

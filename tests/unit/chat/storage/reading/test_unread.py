@@ -10,7 +10,7 @@ from gossipchat.base.types import MAX_SEQ, Reference
 from gossipchat.chat.model.bodies import Edit, Say, Written
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.engine.database import to_signed
+from gossipchat.chat.storage.engine.columns import to_signed
 from gossipchat.chat.storage.messages.amendments import removed_among
 from gossipchat.chat.storage.messages.reader import in_display_order
 from gossipchat.chat.storage.messages.rows import Level, message_from_row

@@ -47,9 +47,9 @@ from gossipchat.chat.protocol.core import events as chat
 from gossipchat.chat.protocol.core.encryption import RoomKey
 from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
-from gossipchat.chat.storage.engine.database import SCHEMA
 from gossipchat.chat.storage.private_rooms.room_keys import NewBatch, RoomKeyTables
 from gossipchat.chat.storage.private_rooms.room_records import RoomRecords, write_record
+from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.team.identity.statements import NameStatement
 from gossipchat.chat.team.person import AccountId, PersonId, PersonKind
 from gossipchat.chat.team.roster.statements import TeamRank
