@@ -2,12 +2,8 @@
 
 from pathlib import Path
 
-from gossipchat.base.system.data_files import (
-    HOSTED_KEYS_FILE,
-    IDENTITY_FILE,
-    TEAM_DIRECTORY,
-    TEAM_STATE_FILE,
-)
+from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_DIRECTORY
+from gossipchat.chat.data_files import HOSTED_KEYS_FILE, TEAM_STATE_FILE
 from gossipchat.chat.node.datadir.hosted_keys import HostedFile
 from gossipchat.chat.node.datadir.team_files import encode_team
 from gossipchat.chat.team.stored import StoredTeam

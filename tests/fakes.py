@@ -395,7 +395,11 @@ class FakeNode(InlineNode):
             self.member, self.revocations, self.people.table.all
         )
         self.enrollment = Enrollment(
-            self.member, None, self.member.settings, self._count_restart
+            self.member,
+            None,
+            self.member.settings,
+            self._count_restart,
+            startup_files=lambda needs_ipv6: {},
         )
 
     def _start_chat(self) -> None:

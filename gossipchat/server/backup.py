@@ -17,7 +17,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from tempfile import TemporaryFile, gettempdir
 from typing import IO, Any
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
@@ -28,16 +28,11 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, StorageError, check_data_format
 from gossipchat.base.system.data_files import (
-    ATTACHMENT_FILES,
-    DATA_FILES,
-    DATABASE_FILE,
     IDENTITY_FILE,
     KEY_VALUE_FILE,
-    RECOVERY_KEY_FILE,
-    SAVED_OPTIONS_FILE,
-    USER_FILE_SUFFIXES,
+    DataFile,
     IfDamaged,
-    declaration_of,
+    is_switch_pending,
 )
 from gossipchat.base.system.database_errors import error_code
 from gossipchat.base.system.directories import (
@@ -54,10 +49,14 @@ from gossipchat.base.system.files import (
 from gossipchat.base.system.iso_times import iso_time, parse_iso_time
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.chat.data_files import (
+    ATTACHMENT_FILES,
+    DATABASE_FILE,
+    RECOVERY_KEY_FILE,
+)
 from gossipchat.chat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
-    is_switch_pending,
     stage_switch,
 )
 from gossipchat.chat.node.datadir.team_files import read_team
@@ -74,6 +73,7 @@ from gossipchat.cluster.member.state_files import (
     read_file,
     refuse_newer_version,
 )
+from gossipchat.server.data_files import SAVED_OPTIONS_FILE, all_data_files
 
 FORMAT_VERSION = 1
 MANIFEST = "gossipchat-backup.json"
@@ -86,6 +86,8 @@ SCHEMA_VERSIONS = {
 }
 """The SQLite files, and the newest format of each that this release can read."""
 
+DATA_FILES = all_data_files()
+
 STATE_FILES = [
     file
     for file in DATA_FILES
@@ -93,6 +95,10 @@ STATE_FILES = [
     and file not in (DATABASE_FILE, KEY_VALUE_FILE, ATTACHMENT_FILES)
 ]
 """The small files, which must match the database."""
+
+USER_FILE_SUFFIXES = (".json", ".pem", ".toml", ".txt")
+"""The kinds of undeclared file that a backup takes from the top of the directory. The
+owner may keep a configuration, a keyring or a certificate there."""
 
 LEFTOVERS = (DATA_DIR_LOCK, STAGING_DIRECTORY, "lost+found")
 """What an interrupted restore or a new file system leaves in an empty directory."""
@@ -219,17 +225,23 @@ def restore_backup(
             with _blaming_archive(label, staging):
                 restored = _inspect(staging, manifest, skipped)
         # If this is interrupted, the node finishes it when it starts.
-        finish_switch(data_dir)
+        finish_switch(data_dir, DATA_FILES)
     return restored
 
 
+def _declaration_of(name: str) -> DataFile | None:
+    """Return the first declaration that matches a path within the data directory."""
+    path = PurePosixPath("/", name)
+    return next((file for file in DATA_FILES if path.match(f"/{file.name}")), None)
+
+
 def _is_essential(name: str) -> bool:
-    file = declaration_of(name)
+    file = _declaration_of(name)
     return file is not None and file.is_essential
 
 
 def _skipped(name: str) -> SkippedFile:
-    file = declaration_of(name)
+    file = _declaration_of(name)
     return SkippedFile(name=name, loss="" if file is None else file.loss)
 
 
@@ -347,7 +359,7 @@ def _read_state_files(data_dir: Path) -> dict[str, bytes | None]:
     paths += [
         path
         for path in data_dir.iterdir()
-        if path.suffix in USER_FILE_SUFFIXES and not declaration_of(path.name)
+        if path.suffix in USER_FILE_SUFFIXES and not _declaration_of(path.name)
     ]
     state: dict[str, bytes | None] = {}
     for path in paths:
@@ -630,7 +642,7 @@ def _unpack(
 
 def _check_content(path: Path, name: str, label: str) -> None:
     """Reject a file that would stop the node, as it is corrupt or of a newer format."""
-    file = declaration_of(name)
+    file = _declaration_of(name)
     if file and file.if_damaged is IfDamaged.STOP and path.suffix == ".json":
         place = f"{name} in {label}"
         with _reading_archive(place):

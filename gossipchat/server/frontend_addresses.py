@@ -1,10 +1,12 @@
 """The addresses at which bookmarks, phones and IRC clients expect a node."""
 
+from functools import cached_property
+
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.system.data_files import FRONTENDS_FILE
 from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.server.data_files import FRONTENDS_FILE
 
 
 class SavedAddresses(Struct, frozen=True, kw_only=True):
@@ -20,18 +22,20 @@ class SavedAddresses(Struct, frozen=True, kw_only=True):
 
 class FrontendAddresses:
     """
-    The saved addresses of a node's frontends.
+    The saved addresses of a node's frontends, which must all share one instance.
 
     Attributes:
-        saved: The current values.
         file: The file that follows them.
     """
 
     def __init__(self, files: StateFiles) -> None:
-        self.saved: SavedAddresses = (
-            files.read(FRONTENDS_FILE, SavedAddresses) or SavedAddresses()
-        )
+        self._files = files
         self.file = files.mirror(FRONTENDS_FILE, lambda: self.saved)
+
+    @cached_property
+    def saved(self) -> SavedAddresses:
+        """The current values. A node that opens no port never reads the file."""
+        return self._files.read(FRONTENDS_FILE, SavedAddresses) or SavedAddresses()
 
     def update(self, **fields: object) -> None:
         """Change some fields of ``saved``, and write them in the background."""

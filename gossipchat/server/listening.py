@@ -11,9 +11,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
 from gossipchat.cluster.member.net.listening import listening_reactor
 from gossipchat.server.api.turns import Pacer
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.preauth_limits import FrontendTLSFactory, TlsRefusals
 
 log = Logger()

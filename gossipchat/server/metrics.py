@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 from gossipchat.cluster.member.config.settings import is_loopback
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.http import (
     INVALID_HOST,
     AnonymousHttpFactory,
@@ -52,14 +53,20 @@ class MetricsFrontend(Service):
         endpoint: A Twisted server endpoint such as ``tcp:9746``, which listens on
             loopback unless it includes ``interface=``.
         reactor: The reactor.
+        addresses: Where the usual port is saved.
     """
 
     def __init__(
-        self, node: RunningMember, endpoint: str, reactor: INodeReactor
+        self,
+        node: RunningMember,
+        endpoint: str,
+        reactor: INodeReactor,
+        addresses: FrontendAddresses,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
         self._reactor = reactor
+        self._addresses = addresses
         self._factory = AnonymousHttpFactory(
             "metrics server", self._handle_request, METRICS_LIMITS, reactor
         )
@@ -79,7 +86,7 @@ class MetricsFrontend(Service):
             frontend="metrics",
             endpoint=self._endpoint,
             default_port=0,
-            addresses=self._node.frontend_addresses,
+            addresses=self._addresses,
             on_fallback=lambda text: log.warn("{text}", text=text),
             refusals=TlsRefusals("metrics server", self._node),
         )

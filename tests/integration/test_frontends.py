@@ -17,6 +17,7 @@ from twisted.trial.unittest import SkipTest, TestCase
 
 from gossipchat.base.system.sockets import raise_descriptor_limit
 from gossipchat.cluster.member.net.addresses import source_address_for
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.http import MAX_HEAD_BYTES
 from gossipchat.server.irc.server import IrcFrontend
 from gossipchat.server.metrics import METRICS_LIMITS, MetricsFrontend
@@ -50,6 +51,7 @@ class FrontendTestCase(TestCase):
         self.addCleanup(directory.cleanup)
         self.data_dir = Path(directory.name)
         self.node = FakeNode()
+        self.addresses = FrontendAddresses(self.node.member.files)
 
     def start(self, service: Any) -> None:
         """Start a frontend, and stop it at the end of the test."""
@@ -78,7 +80,7 @@ class FrontendTestCase(TestCase):
 
 class IrcOverTlsTests(FrontendTestCase):
     def start_irc(self, endpoint: str) -> IrcFrontend:
-        frontend = IrcFrontend(self.node, endpoint, reactor)
+        frontend = IrcFrontend(self.node, endpoint, reactor, self.addresses)
         self.start(frontend)
         return frontend
 
@@ -101,7 +103,7 @@ class IrcOverTlsTests(FrontendTestCase):
     @uses_twisted_ssl_endpoint
     async def test_refused_handshakes_are_all_counted_but_logged_once(self) -> None:
         self.start_irc("tcp:0")
-        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor))
+        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor, self.addresses))
 
         def greet(frontend: str) -> None:
             with self.connect(frontend) as client, contextlib.suppress(ConnectionError):
@@ -146,7 +148,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
     @uses_twisted_ssl_endpoint
     async def test_web_ui_on_ssl_endpoint_accepts_its_own_https_origin(self) -> None:
-        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor))
+        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor, self.addresses))
         request = WEBSOCKET_REQUEST.replace(
             b"Upgrade: ", b"Origin: https://localhost\r\nUpgrade: "
         )
@@ -189,7 +191,7 @@ class WebStrangerTests(FrontendTestCase):
         super().setUp()
         self.address = self.external_address()
         endpoint = f"tcp:0:interface={self.address}"
-        self.start(WebFrontend(self.node, endpoint, reactor))
+        self.start(WebFrontend(self.node, endpoint, reactor, self.addresses))
 
     def open_socket(self) -> WebSocketClient:
         """Open a WebSocket without signing in. This blocks."""
@@ -266,7 +268,7 @@ class WebStrangerTests(FrontendTestCase):
 class MetricsTests(FrontendTestCase):
     def setUp(self) -> None:
         super().setUp()
-        self.start(MetricsFrontend(self.node.member, "tcp:0", reactor))
+        self.start(MetricsFrontend(self.node.member, "tcp:0", reactor, self.addresses))
 
     def exchange(self, request: bytes) -> bytes:
         """Send raw bytes, and return the response. This blocks."""

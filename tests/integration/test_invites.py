@@ -16,8 +16,8 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, succe
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import is_switch_pending
 from gossipchat.base.types import Address
-from gossipchat.chat.node.datadir.data_switch import is_switch_pending
 from gossipchat.chat.node.machines import TEAM, team_of
 from gossipchat.chat.node.services.people.accounts import SessionKind
 from gossipchat.chat.node.services.team.add_server import RESTART_TIMEOUT, add_server

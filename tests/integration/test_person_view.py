@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import EntryId, Reference
+from gossipchat.chat.data_files import CHOICES_FILE
 from gossipchat.chat.model.bodies import (
     Archive,
     Invitation,

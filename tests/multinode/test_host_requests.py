@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import DecodeError, RefusedError
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey
+from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.node.services.team import host_requests
 from gossipchat.chat.node.services.team.host_requests import (
     Asker,

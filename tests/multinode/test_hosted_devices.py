@@ -12,8 +12,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.types import EntryId
+from gossipchat.chat.data_files import CREDENTIALS_FILE
 from gossipchat.chat.model.bodies import Restrict, Say
 from gossipchat.chat.model.conversation import DirectConversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind

@@ -2,7 +2,8 @@
 Generate the table of files in docs/reference/storage-format.md from their declarations.
 """
 
-from gossipchat.base.system.data_files import DATA_FILES, DataFile, IfDamaged
+from gossipchat.base.system.data_files import DataFile, IfDamaged
+from gossipchat.server.data_files import all_data_files
 from tools.generate.pages import with_generated_part
 
 RESPONSES = {
@@ -15,7 +16,7 @@ RESPONSES = {
 def render_data_files_page() -> str:
     """Return the page with its generated part brought up to date."""
     header = "| File | Contents | Secret | Backup | New identity | If damaged |"
-    lines = ["", header, "|---|---|---|---|---|---|", *map(_row, DATA_FILES)]
+    lines = ["", header, "|---|---|---|---|---|---|", *map(_row, all_data_files())]
     return with_generated_part("storage-format.md", lines)
 
 

@@ -16,12 +16,12 @@ from gossipchat.api import schema
 from gossipchat.apps.cli.output import print_line
 from gossipchat.apps.tui.background_node import BackgroundNode, start_login_item
 from gossipchat.base.errors import NodeNotRunningError, RefusedError
-from gossipchat.base.system.data_files import REDIRECT_FILE
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.system.files import open_private
 from gossipchat.base.system.platforms import URL_OPENER, has_display
 from gossipchat.client.connection import Client, connect
 from gossipchat.server.autostart import login_item
+from gossipchat.server.data_files import REDIRECT_FILE
 
 OPENER_TIMEOUT = 2.0
 """Seconds to wait for the program that opens a URL to fail. If it is still running

@@ -22,12 +22,13 @@ from gossipchat.base.launch import (
     IDLE_TIMEOUT_VARIABLE,
     hash_arguments,
 )
-from gossipchat.base.system.data_files import LOG_FILE, describe_unusable
+from gossipchat.base.system.data_files import describe_unusable
 from gossipchat.base.system.directories import command_for, create_private_directory
 from gossipchat.base.system.files import open_unless_symlink
 from gossipchat.base.system.processes import DETACHED, GOSSIPCHAT
 from gossipchat.client.connection import Client, connect
 from gossipchat.server.autostart import LoginItem, require_mounted
+from gossipchat.server.data_files import LOG_FILE
 
 STARTUP_TIMEOUT = 30.0
 """Seconds to wait for the node to start. This allows for a large database on a slow

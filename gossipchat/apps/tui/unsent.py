@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from gossipchat.base.system.data_files import UNSENT_FILE
 from gossipchat.base.system.files import open_private
 from gossipchat.client.formatting.text import escape_controls
 from gossipchat.client.terminal import write_line
+from gossipchat.server.data_files import UNSENT_FILE
 
 
 class UnsentText:

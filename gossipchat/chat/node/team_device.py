@@ -20,6 +20,7 @@ from gossipchat.base.status import TeamStatus
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
+from gossipchat.chat.data_files import CONTACTS_FILE
 from gossipchat.chat.node.datadir import team_files
 from gossipchat.chat.node.team_peer import TeamPeer
 from gossipchat.chat.team.admission.events import BeaconReceived, DialSeed, TrustLink
@@ -31,6 +32,7 @@ from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.state_files import read_file
 from gossipchat.cluster.wire.keyring import KeyRing
 
 log = Logger()
@@ -74,6 +76,9 @@ class TeamDevice:
             raise team_files.newer_team_error(settings.data) from None
         self.id: bytes = self.roster.team.id
         self.keyring = KeyRing(self.machine.keys)
+        self.first_contacts = (
+            read_file(settings.data, CONTACTS_FILE, list[Address]) or []
+        )
         self.file = team_files.TeamFile(settings.data)
         self.make_peer = partial(TeamPeer, self.machine)
         self._write_lock = DeferredLock()

@@ -8,7 +8,6 @@ from functools import partial
 from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
-from gossipchat.base.system.data_files import CONTACTS_FILE
 from gossipchat.base.types import Address, NodeName, split_host_port
 from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.cluster.effects import WarningCleared, WarningRaised
@@ -24,7 +23,7 @@ from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Peer
 from gossipchat.cluster.member.resources import Resources
 from gossipchat.cluster.member.seeds import Seeds, watch_bound_address
-from gossipchat.cluster.member.state_files import StateFiles, read_file
+from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership import events
 from gossipchat.cluster.membership.events import Status
@@ -128,7 +127,9 @@ class Joining:
         )
         self._resources.on_close(self._admission.close)
 
-    def schedule_joins(self, known: Sequence[events.PersistMember]) -> None:
+    def schedule_joins(
+        self, known: Sequence[events.PersistMember], team: TeamMembership | None
+    ) -> None:
         """Keep trying the seeds, and the members that earlier runs have known."""
         for host, port in self._settings.seeds:
             self._resources.add_job(self.seeds.keep_trying, host, port)
@@ -139,10 +140,9 @@ class Joining:
         for member in others:
             if not member.address.is_relayed:
                 remembered.setdefault(member.address, member.name)
-        if self._settings.data_dir is not None:
+        if team is not None:
             # Only a team has first contacts, and its roster keeps strangers out.
-            contacts = read_file(self._settings.data_dir, CONTACTS_FILE, list[Address])
-            for address in contacts or ():
+            for address in team.first_contacts:
                 remembered.setdefault(address, NO_NAME)
         self._resources.add_job(self.seeds.try_remembered, remembered)
 

@@ -20,8 +20,8 @@ from gossipchat.base.system.data_files import (
     HAD_KEY_FILE,
     IDENTITY_FILE,
     KEYRING_FILE,
-    SWITCH_DIRECTORY,
     TEAM_DIRECTORY,
+    is_switch_pending,
 )
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.types import Address
@@ -59,7 +59,7 @@ def require_protection(settings: NodeSettings, *, has_key: bool = False) -> None
     data = settings.data_dir
     if data is None:
         return
-    if os.path.isdir(data / SWITCH_DIRECTORY):
+    if is_switch_pending(data):
         # The marker may already have moved, and the database not yet.
         raise StorageError(
             f"{data} is in the middle of a restore or a change of team; run"

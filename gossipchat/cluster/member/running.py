@@ -14,7 +14,6 @@ import os
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -53,7 +52,6 @@ from gossipchat.cluster.member.config.settings import (
     is_in_team,
 )
 from gossipchat.cluster.member.driver import Driver
-from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
 from gossipchat.cluster.member.health import Health
 from gossipchat.cluster.member.joining import Joining
 from gossipchat.cluster.member.key_value import KeyValueService
@@ -297,7 +295,7 @@ class RunningMember:
                 self._kv.close, self.driver.stop, self.resources.cancel_jobs
             )
         self.joining.restrict_admission(self.files, stored.members)
-        self.joining.schedule_joins(stored.members)
+        self.joining.schedule_joins(stored.members, self.team_device)
         self.joining.schedule_discovery(self.keyring, self.team_device)
         self.joining.schedule_address_checks()
 
@@ -392,11 +390,6 @@ class RunningMember:
         """Release all resources. A failure is logged and does not stop the cleanup."""
         await self.resources.close()
         self.left.fire(None)
-
-    @cached_property
-    def frontend_addresses(self) -> FrontendAddresses:
-        """The addresses at which clients expect the frontends, from earlier runs."""
-        return FrontendAddresses(self.files)
 
     # --- Members ----------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """
 Read and write the small files of a data directory.
 
-``base.system.data_files`` declares the files. Every write replaces a whole file
+Each file is declared as a ``DataFile``. Every write replaces a whole file
 atomically, and is synced. A running node writes only through its ``StateFiles``, so the
 reactor never waits for the disk. The functions of this module block, and are for
 startup, for worker threads and for commands.

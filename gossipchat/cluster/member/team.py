@@ -25,6 +25,8 @@ class TeamMembership(Protocol):
 
     id: bytes
     keyring: KeyRing
+    first_contacts: Sequence[Address]
+    """The addresses that members had when this device joined."""
 
     @property
     def roster(self) -> DeviceRoster:

@@ -22,7 +22,6 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.system.processes import shell_command
 from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.cluster.member.config.options import HostPort
@@ -44,6 +43,7 @@ from gossipchat.cluster.member.net.addresses import (
 from gossipchat.cluster.member.net.trust import is_private
 from gossipchat.cluster.member.protection import require_trusted_seed
 from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.server.data_files import ADVERTISE_FILE, LISTEN_FILE
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")
 

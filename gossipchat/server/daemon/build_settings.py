@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from twisted.python import usage
 
 from gossipchat.base.errors import RefusedError, StorageError, UsageError
-from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.system.directories import (
     DATA_DIR_ENV_VAR,
     default_data_dir,
@@ -29,6 +28,7 @@ from gossipchat.cluster.member.config.settings import (
 )
 from gossipchat.cluster.member.net.config import ProxyConfig
 from gossipchat.cluster.member.state_files import read_file
+from gossipchat.server.data_files import SAVED_OPTIONS_FILE
 
 if TYPE_CHECKING:
     pass

@@ -12,6 +12,7 @@ from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.saved_state import MemberStorage
 from gossipchat.server.daemon.next_steps import client_command, next_steps
 from gossipchat.server.daemon.service import MemberService
+from gossipchat.server.data_files import LOG_FILE
 
 CODE_REPEAT_DELAY = 3.0
 """Seconds for which log lines may follow a server's code before it is shown again."""
@@ -29,7 +30,7 @@ class ChatService(MemberService):
     _new_server: NewServer | None = None
 
     def _make_storage(self, settings: NodeSettings) -> MemberStorage:
-        self._storage = ChatStorage(settings)
+        self._storage = ChatStorage(settings, log_path=settings.data / LOG_FILE)
         return self._storage
 
     def _open_services(self) -> None:
@@ -43,7 +44,13 @@ class ChatService(MemberService):
             host=node.host,
             storage=self._storage,
         )
-        team = TeamServices(self.member, owner, self._configured, self._restart)
+        team = TeamServices(
+            self.member,
+            owner,
+            self._configured,
+            self._restart,
+            self._team_startup_files,
+        )
         node.invites = team.invites
         node.enrollment = team.enrollment
         self.node = node

@@ -31,11 +31,10 @@ from gossipchat.base.errors import (
     StorageError,
     UsageError,
 )
-from gossipchat.base.system.data_files import ENCRYPT_KEY_FILE, KEYRING_FILE
+from gossipchat.base.system.data_files import KEYRING_FILE, DataFile, is_switch_pending
 from gossipchat.base.system.locks import DATA_DIR_LOCK
-from gossipchat.base.types import Address
+from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.base.warnings import Problem
-from gossipchat.chat.node.datadir.data_switch import finish_switch
 from gossipchat.chat.node.machines import find_team
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.changes import Change, ChangeKind
@@ -67,6 +66,12 @@ from gossipchat.server.daemon.event_handlers import EventHandlers
 from gossipchat.server.daemon.installation import Installation
 from gossipchat.server.daemon.next_steps import next_steps
 from gossipchat.server.daemon.process import ProcessControl, notify_systemd
+from gossipchat.server.data_files import (
+    ENCRYPT_KEY_FILE,
+    LISTEN_FILE,
+    SAVED_OPTIONS_FILE,
+    all_data_files,
+)
 
 if TYPE_CHECKING:
     from gossipchat.chat.node.services.team.services import TeamServices
@@ -195,7 +200,10 @@ class MemberService(Service):
         if member.lock_descriptor is not None:
             # The log may be in the directory, and is written after the node has closed.
             self._process.keep_lock_until_exit(member.lock_descriptor)
-        finish_switch(settings.data)
+        if is_switch_pending(settings.data):
+            from gossipchat.chat.node.datadir.data_switch import finish_switch
+
+            finish_switch(settings.data, all_data_files())
         if settings.server:
             self._prepare_server()
         elif not is_in_team(settings.data):
@@ -293,9 +301,25 @@ class MemberService(Service):
             from gossipchat.chat.node.services.team import services
 
             self._team_services = services.TeamServices(
-                self.member, None, self._configured, self._restart
+                self.member,
+                None,
+                self._configured,
+                self._restart,
+                self._team_startup_files,
             )
         return self._team_services
+
+    def _team_startup_files(self, *, needs_ipv6: bool) -> dict[DataFile, object]:
+        """Return the files with which a node can run in a team without any options."""
+        configured = self._configured
+        contents: dict[DataFile, object] = {}
+        if configured.name is not None:
+            contents[SAVED_OPTIONS_FILE] = {"name": configured.name}
+        host, port = configured.listen
+        if configured.auto_listen or not is_loopback(host):
+            wildcard = "::" if needs_ipv6 or ":" in host else ALL_INTERFACES
+            contents[LISTEN_FILE] = {"host": wildcard, "port": port or DEFAULT_PORT}
+        return contents
 
     def _open_with_plan(self, plan: ListenPlan) -> None:
         """

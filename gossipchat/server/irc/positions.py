@@ -8,8 +8,8 @@ after a partition has an old one.
 
 from gossipchat.api.schema import MessageId
 from gossipchat.base.containers import BoundedDict
-from gossipchat.base.system.data_files import IRC_POSITIONS_FILE
 from gossipchat.chat.node.chat_node import ChatNode
+from gossipchat.server.data_files import IRC_POSITIONS_FILE
 from gossipchat.server.irc.output import Output
 from gossipchat.server.irc.protocol import Reply, is_number
 

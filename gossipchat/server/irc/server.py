@@ -17,13 +17,14 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.people.accounts import SessionKind
 from gossipchat.cluster.member.config.settings import is_loopback
 from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.data_files import IRC_CERTIFICATE_FILE
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.listening import listen_for_frontend
 from gossipchat.server.preauth_limits import (
     ConnectionSlots,
@@ -55,14 +56,20 @@ class IrcFrontend(Service):
             loopback unless it includes ``interface=``. None means port 6667, or a free
             port if that one is taken.
         reactor: The reactor.
+        addresses: Where the usual port is saved.
     """
 
     def __init__(
-        self, node: ChatNode, endpoint: str | None, reactor: INodeReactor
+        self,
+        node: ChatNode,
+        endpoint: str | None,
+        reactor: INodeReactor,
+        addresses: FrontendAddresses,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
         self._reactor = reactor
+        self._addresses = addresses
         self._port: IListeningPort | None = None
         self._gateway: Gateway | None = None
         self._tls_options: CertificateOptions | None = None
@@ -114,7 +121,7 @@ class IrcFrontend(Service):
             endpoint=self._endpoint,
             default_port=DEFAULT_PORT,
             refusals=refusals,
-            addresses=self._node.member.frontend_addresses,
+            addresses=self._addresses,
             on_fallback=lambda text: self._node.member.warnings.add(
                 PORT_CHANGED.problem(text, subject="irc")
             ),

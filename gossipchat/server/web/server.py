@@ -31,7 +31,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.system.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
 from gossipchat.chat.node.chat_node import ChatNode
@@ -43,6 +42,8 @@ from gossipchat.cluster.member.net.addresses import (
 )
 from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
 from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.data_files import WEB_CERTIFICATE_FILE
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.listening import (
     describe_fallback,
     has_fixed_port,
@@ -109,6 +110,7 @@ class WebFrontend(Service):
         endpoint: A Twisted server endpoint such as ``tcp:8080``, which listens on
             loopback unless it includes ``interface=``. None means its usual port.
         reactor: The reactor.
+        addresses: Where the usual port is saved.
         static: The directory with the web UI's files. Defaults to the packaged one.
         public_url: The address of a reverse proxy in front of the web UI, if any.
     """
@@ -118,12 +120,13 @@ class WebFrontend(Service):
         node: ChatNode,
         endpoint: str | None,
         reactor: INodeReactor,
+        addresses: FrontendAddresses,
         static: Path | None = None,
         public_url: str | None = None,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
-        self._addresses = node.member.frontend_addresses
+        self._addresses = addresses
         self._reactor = reactor
         self._static = static
         self._public_url = public_url

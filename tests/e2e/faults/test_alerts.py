@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import Deferred
 
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.metrics import MetricsFrontend
 from testbed.lab import Lab, NodeProcess, pause
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
@@ -388,7 +389,8 @@ def test_leaving_node_passes_the_liveness_probe_but_fails_the_readiness_probe() 
     member = FakeNode().member
     member.is_leaving = True
 
-    frontend = MetricsFrontend(member, "tcp:0", member.reactor)
+    addresses = FrontendAddresses(member.files)
+    frontend = MetricsFrontend(member, "tcp:0", member.reactor, addresses)
     responses: list[object] = []
     for path in (b"/readyz", b"/livez"):
         Deferred.fromCoroutine(frontend.respond(b"GET", path)).addBoth(responses.append)

@@ -19,10 +19,11 @@ from zipfile import ZipFile
 import pytest
 
 import gossipchat
-from gossipchat.base.system.data_files import DATA_FILES, IfDamaged
+from gossipchat.base.system.data_files import IfDamaged
 from gossipchat.chat.storage.engine.database import connect
 from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.cluster.member.monitoring.warning_list import COPIED_KEY_DETAIL
+from gossipchat.server.data_files import all_data_files
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import UnconfiguredNode, found_team, invite, start_alone
 from testbed.lab.serf import random_key
@@ -63,7 +64,7 @@ ADVISERS = {
     "cluster/member/monitoring/warning_list.py": "move a cloned identity aside",
     "cluster/member/protection.py": "copy a lost keyring",
     "cluster/member/state_files.py": "move a damaged file or a whole directory aside",
-    "chat/node/backup.py": "delete the database's marker, or move a directory aside",
+    "server/backup.py": "delete the database's marker, or move a directory aside",
     "server/daemon/auto_listen.py": "delete advertise.json",
     "chat/node/services/team/add_server.py": "delete a removed server's directory",
     "chat/node/services/team/cluster_kind.py": "delete a server's options",
@@ -156,7 +157,9 @@ def join_again(node: UnconfiguredNode, owner: NodeProcess, **fields: object) -> 
 
 
 def test_every_file_that_stops_a_node_has_its_advice_followed_here() -> None:
-    stopping = {file.name for file in DATA_FILES if file.if_damaged is IfDamaged.STOP}
+    stopping = {
+        file.name for file in all_data_files() if file.if_damaged is IfDamaged.STOP
+    }
     with_own_test = {"keyring.json", "web.pem", "recovery-key.txt"}
     without_advice = {"irc.pem"}
 

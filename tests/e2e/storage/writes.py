@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
+from gossipchat.chat.data_files import RECOVERY_KEY_FILE
 from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.client.files import upload_file

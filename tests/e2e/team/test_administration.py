@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.system.data_files import ADVERTISE_FILE, RECOVERY_KEY_FILE
+from gossipchat.chat.data_files import RECOVERY_KEY_FILE
 from gossipchat.chat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.server.data_files import ADVERTISE_FILE
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, connect_as_bot
 from testbed.lab.terminal import PtyProcess

@@ -50,7 +50,7 @@ import socket, struct
 from twisted.internet import protocol, reactor
 from twisted.logger import capturedLogs
 from gossipchat.server.listening import listen_for_frontend
-from gossipchat.cluster.member.frontend_addresses import FrontendAddresses
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.cluster.member.state_files import StateFiles
 addresses = FrontendAddresses(StateFiles(None, reactor, None))
 factory = protocol.Factory.forProtocol(protocol.Protocol)

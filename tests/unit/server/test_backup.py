@@ -11,18 +11,18 @@ from zipfile import ZipFile
 import pytest
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.chat.node.backup import (
-    MANIFEST,
-    restore_backup,
-    stream_backup,
-    write_backup,
-)
 from gossipchat.chat.storage.engine.database import connect
 from gossipchat.chat.storage.schema import SCHEMA_VERSION
 from gossipchat.cluster.kv.events import Marks, SaveRows
 from gossipchat.cluster.member import kv_file
 from gossipchat.cluster.member.data_dir import read_identity
 from gossipchat.cluster.wire.frames import FOREVER, Row
+from gossipchat.server.backup import (
+    MANIFEST,
+    restore_backup,
+    stream_backup,
+    write_backup,
+)
 from tests.unit.chat.storage.builders import WALL, open_storage
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"

@@ -33,7 +33,7 @@ from gossipchat.client.formatting.text import format_table, format_time
 from gossipchat.server.autostart import login_item
 
 if TYPE_CHECKING:
-    from gossipchat.chat.node.backup import SkippedFile
+    from gossipchat.server.backup import SkippedFile
 
 AUTOSTART = CommandGroup(
     Section.NODE, "autostart", "Start the node when you log in.", default="status"
@@ -128,7 +128,7 @@ def backup(file: str, data_dir: Path, as_json: bool) -> None:
     If FILE is `-`, the archive goes to standard output, so that you can encrypt it.
     It includes the key-value store.
     """
-    from gossipchat.chat.node.backup import stream_backup, write_backup
+    from gossipchat.server.backup import stream_backup, write_backup
 
     is_standard_output = file == "-"
     if is_standard_output and sys.stdout.isatty():
@@ -168,7 +168,7 @@ def restore(file: str, data_dir: Path, as_json: bool) -> None:
     that will work again. When you start the node, it fetches newer messages from other
     members. If FILE is `-`, the archive comes from standard input.
     """
-    from gossipchat.chat.node.backup import restore_backup
+    from gossipchat.server.backup import restore_backup
 
     path = None if file == "-" else Path(file)
     if path is None and sys.stdin.isatty():

@@ -1,5 +1,5 @@
 """
 Read and write the files that the daemon and teams add to a member's data directory.
 
-Start reading at ``team_files``. ``base.system.data_files`` declares the files.
+Start reading at ``team_files``. ``chat.data_files`` declares the files.
 """

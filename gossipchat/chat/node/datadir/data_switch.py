@@ -13,32 +13,24 @@ Old files are never deleted. They end up in a numbered directory under ``former/
 Restoring a backup fills an empty directory in the same way.
 """
 
-import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import (
-    DATA_FILES,
     SWITCH_DIRECTORY,
     TEAM_DIRECTORY,
-    TEAM_STATE_FILE,
     DataFile,
+    is_switch_pending,
 )
 from gossipchat.base.system.files import move_file, path_exists, sync_directory
+from gossipchat.chat.data_files import TEAM_STATE_FILE
 from gossipchat.cluster.member.state_files import write_file
 
 FORMER_DIRECTORY = "former"
-
-IDENTITY_FILES = tuple(
-    dict.fromkeys(
-        Path(file).parts[0] for file in DATA_FILES if file.belongs_to_identity
-    )
-)
-"""Glob patterns for the files and directories that a new identity replaces."""
 
 STAGING_DIRECTORY = "switch.new"
 
@@ -68,7 +60,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
 
     Args:
         data_dir: The node's data directory.
-        replaces_identity: Whether ``IDENTITY_FILES`` are to be moved aside.
+        replaces_identity: Whether to move aside each file that ``belongs_to_identity``.
 
     Raises:
         StorageError: The files cannot be written.
@@ -89,28 +81,27 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
         shutil.rmtree(staging, ignore_errors=True)
 
 
-def is_switch_pending(data_dir: Path) -> bool:
-    """Return whether files staged on joining or leaving a team have yet to be moved."""
-    return os.path.isdir(data_dir / SWITCH_DIRECTORY)
-
-
 def next_former_directory(data_dir: Path) -> Path:
     """Return the directory that will receive the old files at the next team change."""
     candidates = (data_dir / FORMER_DIRECTORY / str(number) for number in count(1))
     return next(path for path in candidates if not path_exists(path))
 
 
-def finish_switch(data_dir: Path) -> None:
+def finish_switch(data_dir: Path, all_files: Iterable[DataFile]) -> None:
     """
     Complete a team change by moving its staged files into the data directory.
 
     The caller must hold the directory's lock. If nothing is staged, this does nothing.
 
+    Args:
+        data_dir: The node's data directory.
+        all_files: The declarations of every layer, including those above the chat.
+
     Raises:
         StorageError: A file cannot be moved. The next start tries again.
     """
     try:
-        for source, destination in pending_moves(data_dir):
+        for source, destination in pending_moves(data_dir, all_files):
             destination.parent.mkdir(mode=0o700, exist_ok=True)
             move_file(source, destination)
             sync_directory(destination.parent)
@@ -125,7 +116,9 @@ def finish_switch(data_dir: Path) -> None:
         ) from None
 
 
-def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
+def pending_moves(
+    data_dir: Path, all_files: Iterable[DataFile]
+) -> list[tuple[Path, Path]]:
     """
     Return the (source, destination) renames that complete a team change, in order.
     """
@@ -135,7 +128,9 @@ def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
     outgoing = committed / _OUTGOING
     moves = []
     if path_exists(outgoing):
-        for pattern in IDENTITY_FILES:
+        replaced = (file for file in all_files if file.belongs_to_identity)
+        # A directory such as team/ moves as a whole.
+        for pattern in dict.fromkeys(Path(file).parts[0] for file in replaced):
             old_files = sorted(data_dir.glob(pattern))
             moves += [(path, outgoing / path.name) for path in old_files]
         moves.append((outgoing, next_former_directory(data_dir)))

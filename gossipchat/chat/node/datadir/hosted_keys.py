@@ -5,7 +5,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
+from gossipchat.chat.data_files import HOSTED_KEYS_FILE
 from gossipchat.chat.team.identity.hosted import HostedKeys
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.cluster.member.state_files import read_file

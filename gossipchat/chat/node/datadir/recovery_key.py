@@ -6,7 +6,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
+from gossipchat.chat.data_files import RECOVERY_KEY_FILE
 from gossipchat.chat.team.joining.typed_text import decode_typed, encode_typed
 
 _PREFIX = "gossipchat-recovery-"

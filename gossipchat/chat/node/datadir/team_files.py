@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Struct, msgpack
 
 from gossipchat.base.errors import StorageError, check_data_format
-from gossipchat.base.system.data_files import TEAM_STATE_FILE
 from gossipchat.base.system.files import path_exists
+from gossipchat.chat.data_files import TEAM_STATE_FILE
 from gossipchat.chat.team.stored import StoredTeam, TeamRevision
 from gossipchat.cluster.member.config.settings import is_in_team
 from gossipchat.cluster.member.state_files import (

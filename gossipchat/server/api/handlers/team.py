@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.system.iso_times import iso_time, parse_iso_time
+from gossipchat.chat.data_files import RECOVERY_KEY_FILE
 from gossipchat.chat.node.machines import is_server
 from gossipchat.chat.node.services.team.add_server import add_server
 from gossipchat.chat.node.services.team.cluster_kind import admission_mode_of

@@ -24,18 +24,18 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
-from gossipchat.base.system.data_files import (
-    ACME_ACCOUNT_FILE,
-    ACME_ATTEMPTS_FILE,
-    ACME_CERTIFICATE_FILE,
-    DataFile,
-)
+from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 from gossipchat.cluster.member.net.transport import ThrottledTcpPort
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.state_files import read_file, write_file
+from gossipchat.server.data_files import (
+    ACME_ACCOUNT_FILE,
+    ACME_ATTEMPTS_FILE,
+    ACME_CERTIFICATE_FILE,
+)
 from gossipchat.server.http import AnonymousHttpFactory, send_response, send_text
 from gossipchat.server.preauth_limits import SlotLimits
 from gossipchat.server.tls import certificate_of, generate_key_pem, parse_tls_options

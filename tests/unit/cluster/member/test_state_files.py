@@ -10,16 +10,10 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock, deferLater
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.system.data_files import (
-    DATA_FILES,
-    INVITES_FILE,
-    MEMBERS_FILE,
-    PUSH_FILE,
-    WEBHOOKS_FILE,
-    DataFile,
-    IfDamaged,
-)
+from gossipchat.base.system.data_files import MEMBERS_FILE, DataFile, IfDamaged
+from gossipchat.chat.data_files import INVITES_FILE, PUSH_FILE, WEBHOOKS_FILE
 from gossipchat.cluster.member.state_files import RETRY_DELAY, StateFiles, read_file
+from gossipchat.server.data_files import all_data_files
 from tests.unit.chat.node.builders import outcome
 
 
@@ -172,5 +166,7 @@ def test_valid_json_that_cannot_be_read_is_not_called_corrupt(disk: SlowDisk) ->
 
 
 def test_every_file_whose_damage_is_reported_says_what_is_lost() -> None:
-    reported = [file for file in DATA_FILES if file.if_damaged is not IfDamaged.REBUILD]
+    reported = [
+        file for file in all_data_files() if file.if_damaged is not IfDamaged.REBUILD
+    ]
     assert [file.name for file in reported if not file.loss] == []

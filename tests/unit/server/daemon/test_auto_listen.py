@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
-from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.types import Address
 from gossipchat.cluster.member.config.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.cluster.member.net.addresses import canonical_ip
@@ -21,6 +20,7 @@ from gossipchat.server.daemon.auto_listen import (
     track_advertise_option,
 )
 from gossipchat.server.daemon.build_settings import build_settings
+from gossipchat.server.data_files import ADVERTISE_FILE, LISTEN_FILE
 from testbed.inline import inline_files
 
 DNS = {

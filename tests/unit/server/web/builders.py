@@ -7,6 +7,7 @@ from pathlib import Path
 from twisted.internet.threads import deferToThread
 
 from gossipchat.chat.team.person import PersonId
+from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.web.server import WebFrontend
 from tests.fakes import FakeNode
 from tests.reactors import reactor
@@ -22,6 +23,7 @@ class WebServer:
     def __init__(self, data_dir: Path) -> None:
         self.node = FakeNode()
         self.data_dir = self.node.member.settings.data
+        self.addresses = FrontendAddresses(self.node.member.files)
         self._static_dir = data_dir / "static"
         self._static_dir.mkdir()
         (self._static_dir / "index.html").write_text("<!doctype html><title>Hi</title>")
@@ -38,6 +40,7 @@ class WebServer:
             node=self.node,
             endpoint=endpoint,
             reactor=reactor,
+            addresses=self.addresses,
             static=self._static_dir,
             public_url=public_url,
         )

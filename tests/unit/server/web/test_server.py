@@ -378,7 +378,7 @@ async def test_own_certificate_causes_a_warning_before_it_expires(
     everywhere = "tcp:0:interface=0.0.0.0"
     frontends = (
         web.make_frontend(everywhere),
-        IrcFrontend(web.node, everywhere, reactor),
+        IrcFrontend(web.node, everywhere, reactor, web.addresses),
     )
     for frontend in frontends:
         frontend.startService()
@@ -691,7 +691,7 @@ async def test_port_clash_causes_a_warning_and_does_not_change_the_usual_port(
 ) -> None:
     frontend = web.make_frontend(endpoint=None)
     taken = web.port
-    addresses = web.node.member.frontend_addresses
+    addresses = web.addresses
     addresses.update(ports={"web": taken}, lan_port=taken)
 
     frontend.startService()
@@ -705,7 +705,7 @@ async def test_port_clash_causes_a_warning_and_does_not_change_the_usual_port(
 
 async def test_changed_address_causes_a_warning_for_one_run(web: WebServer) -> None:
     (await web.follow_messages()).close()
-    addresses = web.node.member.frontend_addresses
+    addresses = web.addresses
     addresses.update(web_url="https://old.example/")
     for is_expected in (True, False):
         addresses.update(ports={})

@@ -20,8 +20,8 @@ from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import NotPersistedError, UsageError
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.warnings import WEBHOOK_REFUSING
+from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.system.data_files import CRASHES_FILE
+from gossipchat.chat.data_files import CRASHES_FILE
 from gossipchat.cluster.member.monitoring.flapping import (
     FLAP_COUNT,
     FLAP_WINDOW,

@@ -30,8 +30,8 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.system.data_files import PUSH_FILE
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.chat.data_files import PUSH_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.notifier import Resumed

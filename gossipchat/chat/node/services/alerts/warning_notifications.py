@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
 
-from gossipchat.base.system.data_files import NOTIFIED_FILE
 from gossipchat.base.warnings import FLAPPING, LOST, Problem
+from gossipchat.chat.data_files import NOTIFIED_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.node.services.messaging.person_view import PersonView

@@ -34,7 +34,6 @@ from gossipchat.base.errors import (
     StorageError,
     short_repr,
 )
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import (
@@ -43,6 +42,7 @@ from gossipchat.base.warnings import (
     WEBHOOK_REFUSING,
     Problem,
 )
+from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState

@@ -22,11 +22,11 @@ from gossipchat import __version__
 from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError, StorageError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StorageStatus
-from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.base.usage import DurationHistogram, FileUsage
 from gossipchat.base.warnings import Problem
+from gossipchat.chat.data_files import DATABASE_FILE
 from gossipchat.chat.files.machine import FileTransfers
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.node.datadir.default_handle import default_handle
@@ -107,6 +107,7 @@ class ChatStorage:
         settings: The member's settings.
         has_person: Whether anyone chats through the member. A team's device always
             belongs to someone, so this is ignored there.
+        log_path: A log file whose size is to be limited.
 
     Attributes:
         database: Runs the reads and writes of the SQLite database.
@@ -120,12 +121,19 @@ class ChatStorage:
 
     has_log = True
 
-    def __init__(self, settings: NodeSettings, *, has_person: bool = True) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        has_person: bool = True,
+        log_path: Path | None = None,
+    ) -> None:
         self.file_usage: Callable[[], FileUsage] = FileUsage
         self.on_trimmed: Callable[[], None] = lambda: None
         self.is_salvaging_unconfirmed = False
         self._settings = settings
         self._has_person = has_person
+        self._log_path = log_path
         self._team: TeamDevice | None = None
         self._on_crash: Callable[[], None] = lambda: None
 
@@ -372,7 +380,8 @@ class ChatStorage:
         add_job(maintenance.trim, retention)
         add_job(maintenance.check_earlier_messages)
         add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
-        add_job(maintenance.limit_log, self._settings.data / LOG_FILE)
+        if self._log_path is not None:
+            add_job(maintenance.limit_log, self._log_path)
         if stored.salvage_from is not None:
             self.is_salvaging_unconfirmed = True
             add_job(self._salvage, maintenance, stored.salvage_from)

@@ -30,8 +30,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
+from gossipchat.chat.data_files import CREDENTIALS_FILE
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.people.revocations import Revocations
 from gossipchat.chat.team.identity.local_names import IS_A_SERVER

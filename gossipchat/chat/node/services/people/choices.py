@@ -20,8 +20,8 @@ from msgspec import Meta, Struct, msgpack
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MIB
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.chat.data_files import CHOICES_FILE
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.system.data_files import CHOICES_FILE
+from gossipchat.chat.data_files import CHOICES_FILE
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.node.services.people.choices import (
     MUTED,

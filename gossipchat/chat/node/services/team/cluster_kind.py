@@ -1,7 +1,6 @@
 """Determine how devices get into a running member's cluster."""
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.chat.node.machines import find_team
 from gossipchat.chat.team.admission_mode import AdmissionMode
 from gossipchat.cluster.member.running import RunningMember
@@ -22,7 +21,7 @@ def admission_mode_of(member: RunningMember) -> AdmissionMode:
 def refuse_on_new_server(member: RunningMember) -> None:
     """Raise ``RefusedError`` if a member is a server that is not in a team yet."""
     if member.settings.server and find_team(member.peer) is None:
-        saved_options = member.settings.data / SAVED_OPTIONS_FILE
+        saved_options = member.settings.data / "options.json"
         raise RefusedError(
             "this node is a server; create the team on your own computer, and run"
             " `gossipchat server add` there with the code that the server printed. If"

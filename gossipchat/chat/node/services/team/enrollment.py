@@ -27,20 +27,17 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.system.data_files import (
+from gossipchat.base.system.data_files import IDENTITY_FILE, DataFile
+from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.chat.data_files import (
     CHOICES_FILE,
     CONTACTS_FILE,
     CREDENTIALS_FILE,
-    IDENTITY_FILE,
-    LISTEN_FILE,
     OWNER_FILE,
     RECOVERY_KEY_FILE,
-    SAVED_OPTIONS_FILE,
     TEAM_STATE_FILE,
-    DataFile,
 )
-from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import DEFAULT_PORT, Address, AuthorKey, split_host_port
 from gossipchat.chat.node.datadir.data_switch import (
     commit_switch,
     next_former_directory,
@@ -89,9 +86,7 @@ from gossipchat.chat.team.roster.statements import (
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.bootstrap import key_suffix
 from gossipchat.cluster.member.config.settings import (
-    ALL_INTERFACES,
     NodeSettings,
-    is_loopback,
 )
 from gossipchat.cluster.member.data_dir import Identity, read_encryption_key
 from gossipchat.cluster.member.net.addresses import canonical_ip
@@ -119,6 +114,13 @@ class Restart(Protocol):
         """
         Restart the node. ``is_alone`` is True if it will not be in a team afterward.
         """
+
+
+class StartupFiles(Protocol):
+    """A callback through which the daemon adds its own files to those of a new team."""
+
+    def __call__(self, *, needs_ipv6: bool) -> dict[DataFile, object]:
+        """Return the files with which a node can run in a team without any options."""
 
 
 class OwnerServices(NamedTuple):
@@ -168,6 +170,7 @@ class Enrollment:
         chat: Its services, or None if it runs without chat.
         configured: The settings that the user gave, before any address was chosen.
         restart: Restarts the node.
+        startup_files: Returns the daemon's files for a team.
     """
 
     def __init__(
@@ -176,12 +179,14 @@ class Enrollment:
         chat: OwnerServices | None,
         configured: NodeSettings,
         restart: Restart,
+        startup_files: StartupFiles,
     ) -> None:
         self._node = node
         self._chat = chat
         self._data_dir = configured.data
         self._configured = configured
         self._restart = restart
+        self._startup_files = startup_files
         self._encryption_key = read_encryption_key(configured.data)
         self._is_switching = False
         self.is_busy = False
@@ -243,7 +248,7 @@ class Enrollment:
             contents = {
                 RECOVERY_KEY_FILE: format_recovery_key(recovery_key).encode(),
                 TEAM_STATE_FILE: encode_team(stored),
-                **self._network_settings(needs_ipv6=False),
+                **self._startup_files(needs_ipv6=False),
             }
             if handle != owner.handle:
                 contents[OWNER_FILE] = replace(owner, handle=handle)
@@ -340,7 +345,7 @@ class Enrollment:
                 TEAM_STATE_FILE: encode_team(stored),
                 CONTACTS_FILE: contacts,
                 **self._owner_files(stored.person, name),
-                **self._network_settings(needs_ipv6=":" in contacts[0].host),
+                **self._startup_files(needs_ipv6=":" in contacts[0].host),
             }
             if self._chat and not offer.person:
                 contents |= _newcomer_files(stored.person, approval.order_key)
@@ -507,18 +512,6 @@ class Enrollment:
             owner = self._chat.people.owner
             sessions = self._chat.accounts.export(owner, new_id=person)
             contents[CREDENTIALS_FILE] = sessions
-        return contents
-
-    def _network_settings(self, *, needs_ipv6: bool) -> dict[DataFile, object]:
-        """Return the files with which a node can run in a team without any options."""
-        configured = self._configured
-        contents: dict[DataFile, object] = {}
-        if configured.name is not None:
-            contents[SAVED_OPTIONS_FILE] = {"name": configured.name}
-        host, port = configured.listen
-        if configured.auto_listen or not is_loopback(host):
-            wildcard = "::" if needs_ipv6 or ":" in host else ALL_INTERFACES
-            contents[LISTEN_FILE] = {"host": wildcard, "port": port or DEFAULT_PORT}
         return contents
 
     async def _switch(self, contents: dict[DataFile, object]) -> None:

@@ -15,8 +15,8 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
+from gossipchat.chat.data_files import HOSTED_KEYS_FILE
 from gossipchat.chat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.node.services.people.accounts import Accounts

@@ -25,9 +25,9 @@ from gossipchat.base.errors import (
     StorageError,
     UsageError,
 )
-from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.chat.data_files import INVITES_FILE
 from gossipchat.chat.node.machines import is_server, team_of
 from gossipchat.chat.node.services.durable_log.out_of_date import (
     catch_up_before_linking,

@@ -11,7 +11,8 @@ from functools import partial
 from twisted.logger import Logger
 
 from gossipchat.base.errors import DecodeError, StorageError
-from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
+from gossipchat.base.system.data_files import IDENTITY_FILE
+from gossipchat.chat.data_files import TEAM_STATE_FILE
 from gossipchat.chat.node.datadir.data_switch import commit_switch
 from gossipchat.chat.node.datadir.team_files import encode_team
 from gossipchat.chat.node.services.team.enrollment import Restart

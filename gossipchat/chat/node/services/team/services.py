@@ -6,6 +6,7 @@ from gossipchat.chat.node.services.team.enrollment import (
     Enrollment,
     OwnerServices,
     Restart,
+    StartupFiles,
 )
 from gossipchat.chat.node.services.team.invites import InviteManager
 from gossipchat.chat.node.services.team.join_relay import JoinRelay
@@ -23,6 +24,7 @@ class TeamServices:
         chat: The node's chat services, or None if it runs without chat.
         configured: The settings that the user gave, before any address was chosen.
         restart: Restarts the node.
+        startup_files: Returns the daemon's files for a team.
 
     Attributes:
         invites: This device's invites.
@@ -38,6 +40,7 @@ class TeamServices:
         chat: OwnerServices | None,
         configured: NodeSettings,
         restart: Restart,
+        startup_files: StartupFiles,
     ) -> None:
         self._chat = chat
         if chat is None:
@@ -54,7 +57,7 @@ class TeamServices:
                 chat.host.keys_of if chat.host else None,
                 order_key=lambda: chat_of(member.peer).handovers.order_key,
             )
-        self.enrollment = Enrollment(member, chat, configured, restart)
+        self.enrollment = Enrollment(member, chat, configured, restart, startup_files)
         if member.team_device is not None:
             self._relay = JoinRelay(member, self._respond)
             if chat is not None:

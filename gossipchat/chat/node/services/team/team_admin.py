@@ -22,9 +22,9 @@ from gossipchat.base.errors import (
     StorageError,
     short_repr,
 )
-from gossipchat.base.system.data_files import DISMISSED_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
+from gossipchat.chat.data_files import DISMISSED_FILE
 from gossipchat.chat.node.datadir.recovery_key import (
     parse_recovery_key,
     recovery_key_path,

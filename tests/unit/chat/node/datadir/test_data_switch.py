@@ -5,12 +5,13 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StorageError
+from gossipchat.base.system.data_files import is_switch_pending
 from gossipchat.chat.node.datadir.data_switch import (
     finish_switch,
-    is_switch_pending,
     pending_moves,
     stage_switch,
 )
+from gossipchat.server.data_files import all_data_files
 
 OLD = {
     "files/uploader/photo.persistent": "last copy",
@@ -43,12 +44,12 @@ def test_committed_team_join_or_leave_is_completed_after_a_crash_at_any_step(
     write(tmp_path, OLD | UNAFFECTED)
     with stage_switch(tmp_path, replaces_identity=True) as staging:
         write(staging, NEW)
-    moves = pending_moves(tmp_path)
+    moves = pending_moves(tmp_path, all_data_files())
     assert len(moves) == MOVE_COUNT
     for source, destination in moves[:moves_before_crash]:
         source.replace(destination)
 
-    finish_switch(tmp_path)
+    finish_switch(tmp_path, all_data_files())
 
     moved_aside = {f"former/2/{name}": text for name, text in OLD.items()}
     assert contents(tmp_path) == NEW | UNAFFECTED | moved_aside
@@ -66,7 +67,7 @@ def test_team_switch_that_fails_before_the_commit_leaves_the_files_unchanged(
     ):
         write(staging, NEW)
         raise OSError(28, "No space left on device")
-    finish_switch(tmp_path)
+    finish_switch(tmp_path, all_data_files())
 
     assert contents(tmp_path) == OLD
 
@@ -76,10 +77,10 @@ def test_files_left_by_a_crash_while_staging_a_team_switch_are_never_used(
 ) -> None:
     write(tmp_path, {"identity.json": "old key", "switch.new/identity.json": "partial"})
 
-    finish_switch(tmp_path)
+    finish_switch(tmp_path, all_data_files())
     with stage_switch(tmp_path, replaces_identity=False) as staging:
         write(staging, {"team/state.msgpack": "new team"})
-    finish_switch(tmp_path)
+    finish_switch(tmp_path, all_data_files())
 
     assert contents(tmp_path) == {
         "identity.json": "old key",

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
+from gossipchat.chat.data_files import CREDENTIALS_FILE
 from gossipchat.chat.node.services.durable_log.revocation_feed import (
     StoredRevocationFeed,
 )

@@ -10,10 +10,10 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
+from gossipchat.base.system.data_files import is_switch_pending
 from gossipchat.base.system.files import sync_file
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.chat.node.datadir.data_switch import is_switch_pending
+from gossipchat.chat.data_files import RECOVERY_KEY_FILE
 from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
 from gossipchat.chat.team.roster.statements import MAX_NAME_CHARACTERS
 from testbed.deferreds import result_of

@@ -12,8 +12,8 @@ from gossipchat.base.errors import (
     HandleTakenError,
     RefusedError,
 )
-from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
+from gossipchat.chat.data_files import HOSTED_KEYS_FILE
 from gossipchat.chat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
 from gossipchat.chat.node.services.team.host import (
     MAX_HOSTED_DEVICES,

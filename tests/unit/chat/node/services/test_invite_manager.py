@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, succeed
 
 from gossipchat.base.errors import DecodeError, RefusedError, StorageError
-from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address
+from gossipchat.chat.data_files import INVITES_FILE
 from gossipchat.chat.node.machines import team_of
 from gossipchat.chat.node.services.team.invites import (
     MAX_CLOSED_INVITES,

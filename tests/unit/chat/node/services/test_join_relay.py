@@ -13,11 +13,9 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import DecodeError
+from gossipchat.base.system.data_files import is_switch_pending
 from gossipchat.base.types import Address
-from gossipchat.chat.node.datadir.data_switch import (
-    STAGING_DIRECTORY,
-    is_switch_pending,
-)
+from gossipchat.chat.node.datadir.data_switch import STAGING_DIRECTORY
 from gossipchat.chat.node.machines import TEAM
 from gossipchat.chat.node.services.team.join_relay import (
     BURST_SECONDS,

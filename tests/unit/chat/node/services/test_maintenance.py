@@ -8,7 +8,6 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.types import EntryId
 from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.chat.node.services.durable_log.maintenance import (
@@ -33,6 +32,7 @@ from gossipchat.cluster.replication.events import (
     Salvaged,
     UptimeCounted,
 )
+from gossipchat.server.data_files import LOG_FILE
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import NotPersistedError, RefusedError, StorageError
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
+from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Invitation, Kick, Notice, RoleChange
 from gossipchat.chat.node.services.alerts.webhooks import (
     MAX_WEBHOOKS,
