@@ -497,7 +497,7 @@ class FakeNode(InlineNode):
             self.member._event_watchers,
             self.member.warnings.followers,
         ]
-        # The node itself watches the members for outages and interruptions.
+        # The node itself watches the members for outages and warnings.
         return sum(map(len, groups)) - 2
 
     @property

@@ -400,9 +400,7 @@ def test_phone_gets_advice_for_a_phone_and_hears_nothing_of_clocks(
     lose(hub, monitor, at=100)
     shown_later(hub)
 
-    (on_phone,) = hub.member.warnings.list(
-        hub.interruptions.reader(wren, is_owner=False)
-    )
+    (on_phone,) = hub.member.warnings.list(hub.warning_reader(wren, is_owner=False))
     on_server, _ = hub.api.call("status")["warnings"]
 
     assert "gossipchat server remove" in on_server["advice"]
@@ -533,7 +531,7 @@ def restart_monitor(team: InlineTeam, *, at: float, end: str = "kill") -> None:
         result_of(Deferred.fromCoroutine(server.member.close()))
     server.restart()
     report(server, Status.ALIVE, *team.nodes.values())
-    server.interruptions.own_crashes.start(round(1000 * at))
+    server.vital_nodes.own_crashes.start(round(1000 * at))
     server.member.warnings.start()
     server.warning_notifications.start()
 

@@ -23,8 +23,10 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.node.machines import chat_of, find_team, team_of
-from gossipchat.chat.node.services.alerts.interruptions import Interruptions
+from gossipchat.chat.node.services.alerts.absence_warnings import AbsenceWarnings
+from gossipchat.chat.node.services.alerts.connectivity import Connectivity
 from gossipchat.chat.node.services.alerts.push import PushSubscriptions
+from gossipchat.chat.node.services.alerts.vital_nodes import VitalNodes
 from gossipchat.chat.node.services.alerts.warning_notifications import (
     WarningNotifications,
 )
@@ -65,7 +67,7 @@ from gossipchat.chat.node.web_access import WebAccess
 from gossipchat.chat.protocol.core import events
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.reading.read_sets import forget_person
-from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.chat.team.person import PersonChanged, PersonId, Role
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
@@ -107,7 +109,7 @@ class ChatNode:
         servers: The team's servers.
         host_requests: Asks other nodes of the team to do something, and answers them.
         webhooks: The secret URLs at which other programs post alerts.
-        interruptions: Finds out when alerts or notifications cannot arrive.
+        vital_nodes: The servers and the nodes with webhooks.
         warning_notifications: Notifies people of warnings that last.
         team_admin: Changes the team's roster. It is None outside a team.
         host: Runs the devices that this node hosts. It is None outside a team.
@@ -177,6 +179,33 @@ class ChatNode:
             self._views[person] = PersonView(self, access, preferences, self._reactor)
         return self._views[person]
 
+    def warning_reader(
+        self,
+        view: PersonView | None = None,
+        *,
+        is_owner: bool = True,
+        is_remote: bool = False,
+    ) -> WarningReader:
+        """
+        Describe a person as a reader of warnings.
+
+        Args:
+            view: The person's view. Without one, private rooms are left out, and the
+                notifications of all local people count.
+            is_owner: Whether the person has the rights of the node's owner.
+            is_remote: Whether the person has signed in from another device.
+        """
+        name = self.servers.names().get(self.member.key, self.member.name)
+        people = self.people.table
+        person = people.get(people.owner if view is None else view.id)
+        return WarningReader(
+            is_owner=is_owner,
+            is_admin=person.role in (Role.OWNER, Role.ADMIN),
+            remote_host=name if is_remote or not is_owner else None,
+            person=None if view is None else view.id,
+            alert_rooms=partial(self.webhooks.rooms_on, view=view),
+        )
+
     @deferred
     async def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
         """
@@ -237,7 +266,7 @@ class ChatNode:
         self.file_service.start()
         self.webhooks.start()
         if self.member.key in self.servers.names():
-            self.interruptions.own_crashes.start(wall_ms())
+            self.vital_nodes.own_crashes.start(wall_ms())
         self.warning_notifications.start()
         self.outages.start()
         self.member.resources.add_job(self._record_use_of_sessions)
@@ -300,12 +329,13 @@ class ChatNode:
             web_url=lambda: self.web_url,
         )
         self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
-        self.interruptions = Interruptions(
-            member,
-            people=self.people,
-            servers=self.servers,
-            push=self.push,
-            webhooks=self.webhooks.team,
+        people = self.people.table
+        self.vital_nodes = VitalNodes(member, people, self.servers, self.webhooks.team)
+        self._connectivity = Connectivity(
+            member, people, self.servers, self.vital_nodes
+        )
+        self._absence_warnings = AbsenceWarnings(
+            member, people, self.servers, self.vital_nodes, self._connectivity
         )
         self.warning_notifications = WarningNotifications(
             member, readers=self._readers_to_notify
@@ -343,21 +373,22 @@ class ChatNode:
         )
         member.watch_members(self.outages.handle_member)
         member.outages.changes.add(self.outages.handle_absence)
-        self.outages.is_offline = self.interruptions.is_offline
+        self.outages.is_offline = self._connectivity.is_offline
         self.people.watch(PersonChanged, self._person_changed)
         self.webhooks.serve(self.host_requests)
 
     def _connect_warnings(self) -> None:
         peer = self.member.peer
         warnings = self.member.warnings
-        warnings.operator = self.interruptions.reader
+        warnings.operator = self.warning_reader
         warnings.label_of = self.people.member_label
         warnings.add_source(self.revocations.warnings)
         warnings.add_source(chat_of(peer).people.trust.warnings)
         warnings.add_source(chat_of(peer).private_rooms.warnings)
         warnings.add_source(self.servers.warnings)
         warnings.add_source(self.accounts.warnings)
-        warnings.add_source(self.interruptions.problems)
+        warnings.add_source(self._absence_warnings.problems)
+        warnings.add_source(partial(self.push.problems, self.people.table))
         if find_team(peer) is not None and self.team_admin is not None:
             warnings.add_source(self.team_admin.warnings)
             added_devices = AddedDevices(self.member.key, team_of(peer), self.people)
@@ -444,9 +475,7 @@ class ChatNode:
     def _readers_to_notify(self) -> list[tuple[PersonView, WarningReader]]:
         with suppress(RefusedError):
             self.view(self.people.owner)  # No client may have connected yet.
-        return [
-            (view, self.interruptions.reader(view)) for view in self._views.values()
-        ]
+        return [(view, self.warning_reader(view)) for view in self._views.values()]
 
     def _stop_sharing_preferences(self) -> None:
         for shared in self._shared_preferences.values():

@@ -127,7 +127,7 @@ class Caller(ClusterCaller):
     def _warning_reader(self) -> WarningReader:
         is_owner = self.access >= schema.Access.OWNER
         try:
-            return self.node.interruptions.reader(
+            return self.node.warning_reader(
                 self.view, is_owner=is_owner, is_remote=self.is_remote
             )
         except RefusedError:  # A server has no person, and so no view.

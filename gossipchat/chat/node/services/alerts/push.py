@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import secrets
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -29,8 +29,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.data_files import PUSH_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
@@ -39,6 +41,7 @@ from gossipchat.chat.node.services.messaging.notifications import Recipient
 from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.node.services.people.accounts import Accounts
 from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.running import RunningMember
@@ -186,6 +189,20 @@ class PushSubscriptions:
                 if self.error_of(session) and self._accounts.is_valid(session)
             }
         )
+
+    def problems(self, people: People) -> Iterator[Problem]:
+        """Warn the local people whom this node or a server has failed to notify."""
+        failing = set(self.failing_people())
+        for id, profile in people.server_profiles().items():
+            if id != people.owner and not people.get(id).is_removed:
+                failing.update(profile.failing_push)
+        for id in sorted(filter(people.devices.has_local_device, failing)):
+            yield warnings.PUSH_FAILING.problem(
+                "Mentions and alerts may not reach you there.",
+                summary=warnings.PUSH_FAILING.title,
+                subject=id,
+                person=id,
+            )
 
     @deferred
     async def subscribe(self, subscription: PushSubscription) -> None:

@@ -306,6 +306,19 @@ class Webhooks:
             if each.id in problems
         ]
 
+    def rooms_on(self, node: AuthorKey, view: PersonView | None) -> tuple[str, ...]:
+        """Return the rooms of a node's webhooks that a person can see."""
+        webhooks = self.team.active_on(node)
+        bots = {each.bot for each in webhooks}
+        rooms = {each.room for each in webhooks if each.room}
+        if bots and view is not None:
+            for each in filter(
+                None, map(view.rooms.describe_private, view.access.private_rooms())
+            ):
+                if any(member.person in bots for member in each.members):
+                    rooms.add(each.room.name)
+        return tuple(sorted(rooms)[:MAX_WEBHOOKS])
+
     def _report_soon(self) -> None:
         if not self._is_reporting and self._unreported():
             self._is_reporting = True
