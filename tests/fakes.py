@@ -31,7 +31,7 @@ from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError
-from gossipchat.base.status import CheckStatus, MemoryStatus, NodeStatus, StorageStatus
+from gossipchat.base.status import MemoryStatus, NodeStatus, StorageStatus
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
@@ -54,8 +54,13 @@ from gossipchat.cluster.effects import BatchesArrived, Publish
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry
 from gossipchat.cluster.log.feed import Author
-from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.cluster_keys import ClusterKeys
+from gossipchat.cluster.member.health import Health
+from gossipchat.cluster.member.members import KnownMembers
+from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
+from gossipchat.cluster.member.queries import QueryService
 from gossipchat.cluster.membership.events import (
     KeysResult,
     Member,
@@ -124,41 +129,57 @@ def key_of(name: str) -> AuthorKey:
 class FakeMember(InlineMember):
     """The simulated members, user events, queries and keys of a ``FakeNode``."""
 
+    members: FakeMembers
+
     def __init__(self, node: FakeNode, name: str, data_dir: Path) -> None:
         super().__init__(name, data_dir, node.clock)
         self._node = node
-        self.by_name: dict[str, Member] = {name: node.make_member(name)}
+        self.members = FakeMembers(node, self)
+        self.queries = FakeQueries(node)
+        self.cluster_keys = FakeClusterKeys(node)
+        self.health = FakeHealth(node)
+        self.status_watch = ImmediateStatusWatch(self)
+        self.joining = cast(Any, FakeJoining(self.joining.seeds))
+
+    def leave(self, would_lose_writes: object = None) -> Deferred[None]:
+        self._node.has_left = True
+        return succeed(None)
+
+
+class FakeMembers(KnownMembers):
+    def __init__(self, node: FakeNode, member: FakeMember) -> None:
+        super().__init__(member)
+        self._node = node
+        self._member = member
+        self.by_name: dict[str, Member] = {member.name: node.make_member(member.name)}
         self.answering: set[str] = set()
         """The members that ack probes. The others are merely listed."""
-        self.checks: dict[str, CheckStatus] = {}
 
-    # --- Members ----------------------------------------------------------------------
-
-    def members(self) -> list[Member]:
+    def all(self) -> list[Member]:
         return [self.by_name[name] for name in sorted(self.by_name)]
 
     def lost_peers(self) -> dict[AuthorKey, Member]:
-        live = {self.key, *(each.key for each in self.live_peers())}
-        keyed = {each.key: each for each in self.members() if each.key is not None}
+        live = {self._member.key, *(each.key for each in self.live_peers())}
+        keyed = {each.key: each for each in self.all() if each.key is not None}
         return {key: each for key, each in keyed.items() if key not in live}
 
     def live_peers(self) -> Iterator[Member]:
-        for each in self.members():
-            if each.is_live and each.key not in (None, self.key):
+        for each in self.all():
+            if each.is_live and each.key not in (None, self._member.key):
                 yield each
 
-    def member_with_key(self, key: AuthorKey) -> Member | None:
-        named = [each for each in self.members() if each.key == key]
+    def with_key(self, key: AuthorKey) -> Member | None:
+        named = [each for each in self.all() if each.key == key]
         return max(named, key=lambda each: each.is_live, default=None)
 
-    def knows_other_members(self) -> bool:
-        return any(name != self.name for name in self.by_name)
+    def knows_others(self) -> bool:
+        return any(name != self._member.name for name in self.by_name)
 
     def names(self) -> list[NodeName]:
         self._node.member_listings += 1
         return sorted(map(NodeName, self.by_name))
 
-    def member_named(self, name: str) -> Member | None:
+    def named(self, name: str) -> Member | None:
         return self.by_name.get(name)
 
     def route_to(self, member: Member) -> Route:
@@ -176,7 +197,9 @@ class FakeMember(InlineMember):
         return member.changed_at > 0
 
     def has_company(self) -> bool:
-        return any(each.is_live and each.name != self.name for each in self.members())
+        return any(
+            each.is_live and each.name != self._member.name for each in self.all()
+        )
 
     def answered_at(self, name: NodeName) -> float:
         return inf if name in self.answering else -inf
@@ -187,42 +210,44 @@ class FakeMember(InlineMember):
         if self.by_name[name].status is not Status.DEAD:
             return fail(RefusedError(f"{name} is not dead"))
         forgotten = MemberForgotten(NodeName(name), self.by_name.pop(name))
-        self.outages.handle([forgotten], self.name)
+        self._member.outages.handle([forgotten], self._member.name)
         return succeed(None)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
     ) -> Deferred[dict[str, str]]:
-        local = self.by_name[self.name]
+        local = self.by_name[self._member.name]
         retained = {key: value for key, value in local.tags.items() if key not in drop}
         self._node.update_member(replace(local, tags={**retained, **put}))
-        return succeed(self.by_name[self.name].tags)
+        return succeed(self.by_name[self._member.name].tags)
 
     def reachability(self) -> Deferred[Reachability]:
         """Report suspect and indirect members as unresponsive, and others as acked."""
-        indirect = tuple(each.name for each in self.members() if each.is_indirect)
-        alive = self._names_with(Status.ALIVE)
+        indirect = tuple(each.name for each in self.all() if each.is_indirect)
+        alive = self.names_with(Status.ALIVE)
         result = Reachability(
             acked=tuple(name for name in alive if name not in indirect),
-            unresponsive=self._names_with(Status.SUSPECT) + indirect,
+            unresponsive=self.names_with(Status.SUSPECT) + indirect,
             indirect=indirect,
         )
         return succeed(result)
 
     def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
-        for member_name in (name, other or self.name):
+        for member_name in (name, other or self._member.name):
             if member_name not in self.by_name:
                 return fail(RefusedError(f"no member named {member_name}"))
         return succeed(RTT_SECONDS)
 
-    def _names_with(self, status: Status) -> tuple[NodeName, ...]:
-        return tuple(
-            member.name for member in self.members() if member.status is status
-        )
+    def names_with(self, status: Status) -> tuple[NodeName, ...]:
+        return tuple(member.name for member in self.all() if member.status is status)
 
-    # --- Events, queries and keys -----------------------------------------------------
 
-    def event(
+class FakeQueries(QueryService):
+    def __init__(self, node: FakeNode) -> None:
+        self._node = node
+        self._event_watchers = Watchers()
+
+    def send_event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
         if len(name.encode() + payload) > MAX_EVENT_BYTES:
@@ -232,7 +257,7 @@ class FakeMember(InlineMember):
     def recent_events(self) -> list[UserEvent]:
         return list(self._node.received_events)
 
-    def query(
+    def send_query(
         self,
         name: str,
         payload: bytes,
@@ -254,7 +279,12 @@ class FakeMember(InlineMember):
         ack_count = sum(reply.ack for reply in replies)
         return succeed(QueryResult(acks=ack_count, responses=len(replies) - ack_count))
 
-    def keys(
+
+class FakeClusterKeys(ClusterKeys):
+    def __init__(self, node: FakeNode) -> None:
+        self._node = node
+
+    def request(
         self, operation: str, key: bytes | None = None, *, force: bool = False
     ) -> Deferred[KeysResult]:
         return execute(self._apply_key_operation, operation, key)
@@ -270,19 +300,24 @@ class FakeMember(InlineMember):
             problems={},
         )
 
-    # --- The node itself --------------------------------------------------------------
+
+class FakeHealth(Health):
+    def __init__(self, node: FakeNode) -> None:
+        self._node = node
 
     def status(self) -> Deferred[NodeStatus]:
-        alive = self._names_with(Status.ALIVE)
-        memory = [source() for source in self.memory_sources]
+        member = self._node.member
+        names_with = member.members.names_with
+        alive = names_with(Status.ALIVE)
+        memory = [source() for source in member.memory_sources]
         status = NodeStatus(
-            name=self.name,
-            id=self.key.hex(),
-            frontends=dict(self.frontends),
-            checks=dict(self.checks),
-            members={status.value: len(self._names_with(status)) for status in Status},
-            unreachable=self._names_with(Status.DEAD),
-            linked=tuple(name for name in alive if name != self.name),
+            name=member.name,
+            id=member.key.hex(),
+            frontends=dict(member.frontends),
+            checks=dict(member.checks),
+            members={status.value: len(names_with(status)) for status in Status},
+            unreachable=names_with(Status.DEAD),
+            linked=tuple(name for name in alive if name != member.name),
             entries=self._node.stored_messages[-1].n
             if self._node.stored_messages
             else 0,
@@ -290,11 +325,26 @@ class FakeMember(InlineMember):
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
             links=len(alive) - 1,
             uptime_s=1.5,
-            is_leaving=self.is_leaving,
+            is_leaving=member.is_leaving,
         )
-        return succeed(status.with_warnings(self.warnings.list()))
+        return succeed(status.with_warnings(member.warnings.list()))
 
-    def watch_status(
+    def info(self) -> dict[str, object]:
+        return {
+            "agent": {"name": self._node.name},
+            "event_handlers": [],
+            "runtime": {},
+            "serf": {},
+            "tags": {},
+        }
+
+
+class ImmediateStatusWatch(StatusWatch):
+    def __init__(self, member: FakeMember) -> None:
+        super().__init__(member.reactor, member.health.status)
+        self._member = member
+
+    def add(
         self,
         watcher: Callable[[NodeStatus], None],
         as_seen: Callable[[NodeStatus], NodeStatus] = lambda status: status,
@@ -302,19 +352,15 @@ class FakeMember(InlineMember):
         """Report the status now and whenever a member changes."""
 
         def report(_: object = None) -> None:
-            self.status().addCallback(as_seen).addCallback(watcher)
+            self._member.health.status().addCallback(as_seen).addCallback(watcher)
 
         report()
-        return self.watch_members(report)
+        return self._member.members.watch(report)
 
-    def info(self) -> dict[str, object]:
-        return {
-            "agent": {"name": self.name},
-            "event_handlers": [],
-            "runtime": {},
-            "serf": {},
-            "tags": {},
-        }
+
+class FakeJoining:
+    def __init__(self, seeds: object) -> None:
+        self.seeds = seeds
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """Pretend that every seed responds, except for those on port 1."""
@@ -322,10 +368,6 @@ class FakeMember(InlineMember):
         if not responding:
             return fail(RefusedError("no seed responded"))
         return succeed(responding)
-
-    def leave(self, would_lose_writes: object = None) -> Deferred[None]:
-        self._node.has_left = True
-        return succeed(None)
 
 
 class FakeNode(InlineNode):
@@ -425,7 +467,7 @@ class FakeNode(InlineNode):
         self.database.trimmer.enforce(RetentionConfig(), on_floor=_ignore)
         self._start()
         self.member.outages.open((), persist_interval=0)
-        self.member.outages.start(self.member.members())
+        self.member.outages.start(self.member.members.all())
         self.member.warnings.add_source(self._problems.copy)
 
     def _make_peer(self, stored: StoredState) -> Any:
@@ -493,8 +535,8 @@ class FakeNode(InlineNode):
         """The number of active subscriptions, which should be 0 after cleanup."""
         groups = [
             *self._watching.values(),
-            self.member._member_watchers,
-            self.member._event_watchers,
+            self.member.members._watchers,
+            self.member.queries._event_watchers,
             self.member.warnings.followers,
         ]
         # The node itself watches the members for outages and warnings.
@@ -612,18 +654,18 @@ class FakeNode(InlineNode):
             received_ms=self.wall_ms,
         )
         self.received_events.append(event)
-        self.member._event_watchers.notify(event)
+        self.member.queries._event_watchers.notify(event)
         return event
 
     def update_member(self, member: Member, like: MemberChanged | None = None) -> None:
         """Add or replace a member, with the evidence of a real change if given."""
-        previous = self.member.by_name.get(member.name)
+        previous = self.member.members.by_name.get(member.name)
         change = MemberChanged(member, previous)
         if like is not None:
             change = replace(like, member=member, previous=previous)
-        self.member.by_name[member.name] = member
+        self.member.members.by_name[member.name] = member
         self.member.outages.handle([change], self.name)
-        self.member._member_watchers.notify(member)
+        self.member.members._watchers.notify(member)
         self.check_warnings()
         if member.name in self._cluster and member.name != self.name:
             self._identify(member)
@@ -643,7 +685,7 @@ class FakeNode(InlineNode):
     def warn(self, *problems: Problem) -> None:
         """Replace the problems of the previous call, and report the new status."""
         self._problems[:] = problems
-        self.update_member(self.member.by_name[self.name])
+        self.update_member(self.member.members.by_name[self.name])
 
     def _count_restart(self, *, is_alone: bool) -> None:
         self.restarts += 1

@@ -73,7 +73,7 @@ class LocalTasks:
 
     def _respond(self, task: Task, query: QueryReceived, response: bytes) -> None:
         try:
-            self._member.respond(query, response)
+            self._member.queries.respond(query, response)
         except UsageError as exc:
             log_failure(task, exc)
 

@@ -46,7 +46,7 @@ class LossCheck:
         while True:
             if self.would_lose_writes() and not member.kv.machine.neighbors():
                 for host, port in member.settings.seeds:
-                    joining = member.join_any([str(Address(host, port))])
+                    joining = member.joining.join_any([str(Address(host, port))])
                     joining.addErrback(lambda failure: failure.trap(RefusedError))
                 if self._joined_through is not None:
                     member.joining.seeds.join(self._joined_through)
@@ -77,7 +77,7 @@ class LossCheck:
     def _is_last_of_cluster(self) -> bool:
         if self._has_dropped_survivor or not self._has_met_others:
             return False
-        return not any(map(self._may_outlive_us, self._member.members()))
+        return not any(map(self._may_outlive_us, self._member.members.all()))
 
     def _may_outlive_us(self, other: Member) -> bool:
         if other.key == self._member.key:
@@ -91,7 +91,7 @@ class LossCheck:
         if isinstance(event, Joined):
             self._joined_through = event.address
         elif isinstance(event, MembersChanged):
-            self._has_met_others |= self._member.joining.has_live_peers()
+            self._has_met_others |= self._member.members.has_company()
             for change in event.changes:
                 if isinstance(change, MemberForgotten) and change.previous:
                     self._has_dropped_survivor |= self._may_outlive_us(change.previous)

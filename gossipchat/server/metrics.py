@@ -139,7 +139,7 @@ class MetricsFrontend(Service):
         return HTTPStatus.OK, await self._node.health.metrics() + process_metrics
 
     async def _check_readiness(self) -> tuple[HTTPStatus, str]:
-        status = await self._node.status()
+        status = await self._node.health.status()
         if status.is_leaving:
             return HTTPStatus.SERVICE_UNAVAILABLE, "this node is leaving\n"
         if not status.storage.ok:

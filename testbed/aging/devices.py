@@ -35,6 +35,7 @@ from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import public_key_of
 from gossipchat.cluster.effects import Moment
 from gossipchat.cluster.log.batch import claimed_author
+from gossipchat.cluster.member.members import KnownMembers
 from gossipchat.cluster.membership.events import Member
 from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.cluster.replication.machine import Replication
@@ -145,7 +146,8 @@ class RunningDevice(InlineNode):
         self._rng = Random(network.rng.getrandbits(64))
 
         device.directory.mkdir(mode=0o700, exist_ok=True)
-        member = _MemberWithoutMembership(device.name, device.directory, self.clock)
+        member = InlineMember(device.name, device.directory, self.clock)
+        member.members = _NoMembers(member)
         cast(Any, member.transport).links = self
         super().__init__(
             member,
@@ -303,16 +305,16 @@ def restart_offline(devices: Iterable[Device], wall_ms: int, seed: int) -> None:
         network.stop(node)
 
 
-class _MemberWithoutMembership(InlineMember):
-    """Lists no members, because its peer does not run SWIM."""
+class _NoMembers(KnownMembers):
+    """Lists no members, because the peer does not run SWIM."""
 
-    def members(self) -> list[Member]:
+    def all(self) -> list[Member]:
         return []
 
-    def member_named(self, name: str) -> Member | None:
+    def named(self, name: str) -> Member | None:
         return None
 
-    def member_with_key(self, key: AuthorKey) -> Member | None:
+    def with_key(self, key: AuthorKey) -> Member | None:
         return None
 
     def live_peers(self) -> Iterator[Member]:

@@ -122,7 +122,9 @@ class NodeTestCase(IntegrationTestCase):
 
 def names_with_status(node: ChatNode | MemberService, status: Status) -> set[str]:
     """Return the names of the members that have a given status in a node's view."""
-    return {member.name for member in node.member.members() if member.status is status}
+    return {
+        member.name for member in node.member.members.all() if member.status is status
+    }
 
 
 async def wait_until_all_alive(*nodes: ChatNode | MemberService) -> None:

@@ -143,7 +143,7 @@ class FileTests(NodeTestCase):
             stored.write(b"bit rot")
 
         self.assertEqual(await read_file(owner_of(bert), sent), CONTENT)
-        status = await bert.member.status()
+        status = await bert.member.health.status()
         self.assertEqual(status.files.bytes, copy.stat().st_size)
         self.assertIn("gossipchat_files 1.0", await bert.member.health.metrics())
 
@@ -225,7 +225,7 @@ class FileTests(NodeTestCase):
         await say(anna, "still working")
         self.assertEqual(len(files_on(anna)), 1)
         self.assertEqual(await read_file(view, earlier), CONTENT)
-        self.assertTrue((await anna.member.status()).storage.ok)
+        self.assertTrue((await anna.member.health.status()).storage.ok)
 
     @pytest.mark.full
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:

@@ -143,7 +143,7 @@ class PartitionTests(NodeTestCase):
             self.assertEqual(
                 await wait_for_history(node, 1), [f"from {node.member.name}"]
             )
-            self.assertFalse((await node.member.status()).healthy)
+            self.assertFalse((await node.member.health.status()).healthy)
 
         for relay in self.relays:
             relay.unblock()

@@ -696,12 +696,12 @@ class KeyRemovalTests(NodeTestCase):
         service = await self.start_without_chat("anna", data_dir=data)
         obstacle = data / f"{KEYRING}.new"
         obstacle.mkdir()
-        result = await service.member.keys("remove", LEAKED_KEY)
+        result = await service.member.cluster_keys.request("remove", LEAKED_KEY)
         self.assertIn("cannot write", str(result))
         self.assertEqual(_keys_of(service), both)
 
         obstacle.rmdir()
-        await service.member.keys("remove", LEAKED_KEY)
+        await service.member.cluster_keys.request("remove", LEAKED_KEY)
         await service.stopService()
         service = await self.start_without_chat("anna", data_dir=data)
 

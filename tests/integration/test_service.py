@@ -92,7 +92,7 @@ class ServiceTests(NodeTestCase):
         )
         await wait_until(lambda: "anna" in names_with_status(ben, Status.ALIVE))
 
-        status = await ben.member.status()
+        status = await ben.member.health.status()
 
         self.assertIn("not_reachable", [each.code for each in status.warnings])
         self.assertFalse(status.healthy)
@@ -155,8 +155,8 @@ class ServiceTests(NodeTestCase):
         config.write_text('log-level = "debug"\n[tag]\nrole = "db"\n')
         await service.reload()
 
-        self.assertEqual(service.node.member.tags["role"], "db")
-        self.assertNotIn("rack", service.node.member.tags)
+        self.assertEqual(service.node.member.members.local_tags["role"], "db")
+        self.assertNotIn("rack", service.node.member.members.local_tags)
         self.assertEqual(service.node.member.log.level, "debug")
 
     async def test_reload_keeps_a_runtime_tag_unless_the_file_has_changed_it(
@@ -165,10 +165,12 @@ class ServiceTests(NodeTestCase):
         config = self.make_directory() / "node.toml"
         config.write_text('[tag]\nstate = "standby"\nrack = "7"\n')
         service = await self.start_service("anna", f"--config={config}")
-        await service.node.member.set_tags({"state": "primary", "rack": "8"}, drop=())
+        await service.node.member.members.set_tags(
+            {"state": "primary", "rack": "8"}, drop=()
+        )
 
         config.write_text('[tag]\nstate = "standby"\nrack = "9"\n')
         await service.reload()
 
-        self.assertEqual(service.node.member.tags["state"], "primary")
-        self.assertEqual(service.node.member.tags["rack"], "9")
+        self.assertEqual(service.node.member.members.local_tags["state"], "primary")
+        self.assertEqual(service.node.member.members.local_tags["rack"], "9")

@@ -48,7 +48,7 @@ class TeamAdminTests(NodeTestCase):
             nodes[name] = (await self.start_service(name, data_dir=data_dir)).node
 
         async def devices_reported_on(name: str) -> list[str]:
-            status = await nodes[name].member.status()
+            status = await nodes[name].member.health.status()
             return [
                 each.text for each in status.warnings if each.code == "device_added"
             ]

@@ -39,7 +39,7 @@ class ThreeNodeClusterTests(NodeTestCase):
 
         for survivor in (anna.node, ben.node):
             await wait_until(partial(names_with_status, survivor, Status.DEAD))
-            status = await survivor.member.status()
+            status = await survivor.member.health.status()
             self.assertEqual(status.unreachable, ("cleo",))
             self.assertFalse(status.healthy)
 

@@ -31,5 +31,5 @@ class WarningCostTests(NodeTestCase):
 
         add_members(member, range(11, 101))
 
-        self.assertEqual(len(member.members()), 101)
+        self.assertEqual(len(member.members.all()), 101)
         self.assertEqual(count_lines(member.warnings.list), with_few)

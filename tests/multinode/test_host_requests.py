@@ -135,7 +135,7 @@ def test_live_host_that_does_not_answer_is_not_called_offline(scene: Scene) -> N
         key=bert.key,
         transport=bert.member.transport,
         peer=SimpleNamespace(machines=bert.peer.machines, name_of=lambda key: "cleo"),
-        member_named=bert.member.member_named,
+        members=bert.member.members,
         reactor=bert.member.reactor,
     )
     requests = HostRequests(with_membership)

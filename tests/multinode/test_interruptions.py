@@ -1,7 +1,6 @@
 """What people are told when a server, or a computer with a webhook, is unreachable."""
 
 import re
-from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -22,11 +21,11 @@ from gossipchat.base.warnings import (
 from gossipchat.chat.node.services.alerts.webhooks import AddWebhook, Destination
 from gossipchat.chat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
+from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
 from gossipchat.cluster.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
 )
-from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.identity import RUN_TAG
 from gossipchat.server.api.cluster_caller import ClusterCaller
@@ -214,7 +213,7 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
 
 @pytest.mark.full
 def test_open_client_is_told_of_a_warning_that_only_its_person_can_see(
-    team: InlineTeam, monkeypatch: pytest.MonkeyPatch
+    team: InlineTeam,
 ) -> None:
     anna, bert, *_ = team.nodes.values()
     anna.api.call("create_room", room="board", private=True)
@@ -222,9 +221,8 @@ def test_open_client_is_told_of_a_warning_that_only_its_person_can_see(
     anna.api.call("input", room="&board", text="/invite bert")
     team.run()
     bert.api.call("join", room="&board")
-    # The fake member's own method reports at once, without polling.
-    watch_status = partial(RunningMember.watch_status, bert.member)
-    monkeypatch.setattr(bert.member, "watch_status", watch_status)
+    # The fake member's own watch reports at once, without polling.
+    bert.member.status_watch = StatusWatch(bert.clock, bert.member.health.status)
     client = InMemoryClient(bert)
     client.request(1, "watch_status")
 
@@ -486,7 +484,7 @@ def test_server_that_keeps_failing_has_one_warning_until_it_has_stayed_for_a_min
     bert.member.warnings.changes.add(lambda each: changes.append(each.has_ended))
     start_run(bert, monitor, 0)
     if failure == "hang":
-        bert.member.answering.add(hub.name)
+        bert.member.members.answering.add(hub.name)
 
     notified = []
     for number in range(8):
@@ -587,13 +585,13 @@ def test_bad_wifi_does_not_count_against_a_server(
         report(bert, Status.SUSPECT, monitor)
         if others == "suspected":
             report(bert, Status.SUSPECT, anna, hub)
-            bert.member.answering.add(anna.name)
+            bert.member.members.answering.add(anna.name)
         lose(bert, monitor, at=100)
         if others == "first to answer":
-            bert.member.answering.add(anna.name)
+            bert.member.members.answering.add(anna.name)
         bert.clock.pump([1] * 3)
         report(bert, Status.ALIVE, anna, hub, monitor)
-        bert.member.answering.clear()
+        bert.member.members.answering.clear()
         assert shown(bert) == []
 
 
@@ -604,9 +602,9 @@ def test_loss_counts_if_a_witness_answers_only_after_the_verdict(
 
     for _ in range(3):
         lose(bert, monitor, at=100)
-        bert.member.answering.add(anna.name)
+        bert.member.members.answering.add(anna.name)
         bert.clock.pump([1] * 4)
-        bert.member.answering.clear()
+        bert.member.members.answering.clear()
         report(bert, Status.ALIVE, monitor)
 
     assert shown(bert) == [("server_unreachable", ["#ops"])]
@@ -639,7 +637,7 @@ def test_uplink_that_stays_down_is_a_notified_partition_whatever_came_before(
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
     phone = Phone(bert)
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
     fields = {"address": relayed_address(anna.key)} if is_behind_nat else {}
 
     def now() -> float:
@@ -667,14 +665,14 @@ def test_flapping_uplink_prints_one_warning_that_stays_until_it_is_steady(
     team: InlineTeam, is_server_first: bool
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
     lines = follow_notices(bert)
     banners: list[list[tuple[str, str]]] = []
 
     def watch(seconds: int) -> None:
         for _ in range(seconds):
             bert.clock.advance(1)
-            status = result_of(bert.member.status())
+            status = result_of(bert.member.health.status())
             banners.append([(each.id, each.summary) for each in status.warnings])
 
     for drop in range(6):
@@ -702,7 +700,7 @@ def test_uplink_with_brief_drops_is_notified_as_a_partition_and_not_as_a_server(
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
     phone = Phone(bert)
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
 
     notified = []
     for _ in range(8):
@@ -739,7 +737,7 @@ def test_brief_drops_get_a_line_although_a_laptop_stays_closed_and_so_does_a_lon
     team: InlineTeam,
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
     lines = follow_notices(bert)
 
     def watch(seconds: int) -> None:
@@ -767,7 +765,7 @@ def follow_notices(node: TeamNode) -> list[str]:
 
 def test_client_learns_that_only_the_server_is_still_missing(team: InlineTeam) -> None:
     anna, bert, hub, monitor = team.nodes.values()
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
     lines = follow_notices(bert)
 
     lose(bert, anna, monitor, at=1)
@@ -786,7 +784,7 @@ def test_partition_is_not_called_resolved_while_one_of_its_laptops_stays_offline
 ) -> None:
     """The node has no warning about a single laptop, so its list becomes empty."""
     anna, bert, hub, monitor = team.nodes.values()
-    bert.member.answering.add(hub.name)
+    bert.member.members.answering.add(hub.name)
     lines = follow_notices(bert)
 
     lose(bert, anna, monitor, at=1)
@@ -828,7 +826,7 @@ def test_warning_says_in_one_sentence_who_gets_messages_later(team: InlineTeam) 
     lose(bert, hub, monitor, at=100)
     shown_later(bert)
 
-    (warning,) = result_of(bert.member.status()).warnings
+    (warning,) = result_of(bert.member.health.status()).warnings
     assert warning.text.endswith(
         "People on other networks and phones that use hub get your messages later."
     )

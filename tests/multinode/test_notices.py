@@ -67,7 +67,7 @@ class Scene:
             elif verb == "warn":
                 self.node.warn(*(PROBLEMS[name] for name in names))
             elif verb == "forget":
-                result_of(self.node.member.forget(*names))
+                result_of(self.node.member.members.forget(*names))
             else:
                 for name in names:
                     self._runs[name] += verb == "restart"
@@ -388,7 +388,9 @@ def test_clients_tell_one_true_story_of_a_random_incident(
             untold.difference_update(members)
             untold.update(notice["missing"])
             if notice["kind"] == "resolved":
-                assert all(node.member.by_name[name].is_live for name in members), lines
+                assert all(
+                    node.member.members.by_name[name].is_live for name in members
+                ), lines
 
         # A member that is lost again before its return got a line needs no new one.
         lost = filter(None, map(tracker.missing.get, map(NodeName, untold)))

@@ -371,7 +371,7 @@ class ChatNode:
         member.driver.add_handlers(
             dict.fromkeys(disk_effects, self.file_service.perform)
         )
-        member.watch_members(self.outages.handle_member)
+        member.members.watch(self.outages.handle_member)
         member.outages.changes.add(self.outages.handle_absence)
         self.outages.is_offline = self._connectivity.is_offline
         self.people.watch(PersonChanged, self._person_changed)

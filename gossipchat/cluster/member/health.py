@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections.abc import Callable, Iterator
-from typing import Protocol
+from typing import Any, Protocol
 
 from twisted.internet.task import deferLater
 
+from gossipchat import __version__
 from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.launch import hash_arguments
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.base.status import (
-    CheckStatus,
-    MemoryStatus,
-    NodeStatus,
-)
+from gossipchat.base.status import CheckStatus, MemoryStatus, NodeStatus
 from gossipchat.base.system.directories import command_for
+from gossipchat.base.system.platforms import cpu_architecture
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import say_that
 from gossipchat.cluster.kv.machine import KeyValue
+from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.joining import Joining
 from gossipchat.cluster.member.key_value import WARNING_SUBJECT
+from gossipchat.cluster.member.members import KnownMembers
 from gossipchat.cluster.member.monitoring.clocks import ClockWarnings
 from gossipchat.cluster.member.monitoring.delivery import (
     failing_storage,
@@ -50,6 +53,7 @@ from gossipchat.cluster.membership import events
 from gossipchat.cluster.membership.core.diagnosis import OVERLOAD_PERIOD
 from gossipchat.cluster.membership.identity import STORAGE_TAG
 from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.wire.keyring import KeyRing
 
 JOIN_POLL_INTERVAL = 0.02
 """Seconds between checks of whether the outcome of a join is known."""
@@ -69,6 +73,7 @@ class ObservedMember(Protocol):
 
     settings: NodeSettings
     transport: Transport
+    keyring: KeyRing | None
     peer: Peer
     team_device: TeamMembership | None
     driver: Driver
@@ -79,6 +84,10 @@ class ObservedMember(Protocol):
     frontends: dict[str, str]
     checks: dict[str, CheckStatus]
     is_leaving: bool
+
+    @property
+    def members(self) -> KnownMembers:
+        """The member list."""
 
     @property
     def key(self) -> AuthorKey:
@@ -170,7 +179,7 @@ class Health:
             self._members_changed(event)
 
     def _members_changed(self, report: MembersChanged) -> None:
-        self._inbound.set_has_peers(self._joining.has_live_peers())
+        self._inbound.set_has_peers(self._member.members.has_company())
         for change in report.updates:
             self._track_storage_tag(change.member)
             if change.is_new_status:
@@ -178,6 +187,7 @@ class Health:
 
     # --- Reports ----------------------------------------------------------------------
 
+    @deferred
     async def status(self) -> NodeStatus:
         """Return the member's health and its view of the cluster."""
         await self._wait_for_first_contact()
@@ -216,6 +226,36 @@ class Health:
             team=self._team.status() if self._team else None,
         )
         return status.with_warnings(member.warnings.list())
+
+    def info(self) -> dict[str, Any]:
+        """Describe the node's configuration in the sections used by ``serf info``."""
+        settings = self._member.settings
+        membership = self._peer.membership
+        return {
+            "agent": {
+                "name": membership.name,
+                "address": str(self._member.address),
+                "version": __version__,
+                "data": str(settings.data),
+                "chat": self._storage.has_log,
+                "profile": settings.profile,
+                "grace": settings.grace,
+                "log_level": settings.log_level,
+            },
+            "event_handlers": [str(handler) for handler in settings.event_handlers],
+            "runtime": {
+                "os": sys.platform,
+                "arch": cpu_architecture(),
+                "version": f"python{sys.version.split()[0]}",
+                "pid": os.getpid(),
+                "arguments_hash": hash_arguments(sys.argv[1:]),
+            },
+            "serf": {
+                "encrypted": self._member.keyring is not None,
+                **membership.stats(),
+            },
+            "tags": self._member.members.local_tags,
+        }
 
     async def metrics(self) -> str:
         """Return the member's metrics in Prometheus's text format."""
@@ -288,7 +328,7 @@ class Health:
 
         That happens every morning. A missing server has a warning of its own.
         """
-        if self._team is None or self._joining.has_live_peers():
+        if self._team is None or self._member.members.has_company():
             return False
         return self._peer.membership.state.members.count > 1
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
@@ -12,17 +13,21 @@ from gossipchat.base.types import Address, NodeName, split_host_port
 from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.cluster.effects import WarningCleared, WarningRaised
 from gossipchat.cluster.member.admission import Admission
-from gossipchat.cluster.member.async_utils import Signal
+from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.config.settings import NodeSettings, is_loopback
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.local_address import LocalAddress
 from gossipchat.cluster.member.net.addresses import is_local_address, resolve
-from gossipchat.cluster.member.net.connections import NO_ANSWER_PHRASES, team_key
+from gossipchat.cluster.member.net.connections import (
+    NO_ANSWER_PHRASES,
+    TIMEOUT_PHRASES,
+    team_key,
+)
 from gossipchat.cluster.member.net.discovery import Discovery
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Peer
 from gossipchat.cluster.member.resources import Resources
-from gossipchat.cluster.member.seeds import Seeds, watch_bound_address
+from gossipchat.cluster.member.seeds import TIMEOUT_ADVICE, Seeds, watch_bound_address
 from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership import events
@@ -30,6 +35,7 @@ from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.member_list import MembersChanged
 from gossipchat.cluster.wire.keyring import KeyRing
 from gossipchat.cluster.wire.memberlist import BUSY, NO_NAME
+from gossipchat.cluster.wire.streams import KEY_REQUIRED
 
 MEMBER_LIST_WAIT = 1.0
 """Seconds that a member with a peer's member list waits for a seed to start sending its
@@ -58,6 +64,7 @@ class Joining:
         peer: The member's state machines.
         driver: Runs those state machines.
         local: The member's addresses.
+        has_company: Returns whether any other member is alive or suspect.
         resources: Runs the jobs.
         on_warning: Called when a problem with the member's address begins or ends.
         joined: The signal to fire when the member has joined.
@@ -75,6 +82,7 @@ class Joining:
         peer: Peer,
         driver: Driver,
         local: LocalAddress,
+        has_company: Callable[[], bool],
         resources: Resources,
         on_warning: Callable[[WarningRaised | WarningCleared], None],
         joined: Signal[None],
@@ -88,6 +96,7 @@ class Joining:
         self._peer = peer
         self._driver = driver
         self._local = local
+        self._has_company = has_company
         self._advertised = local.advertised
         self._resources = resources
         self._on_warning = on_warning
@@ -104,7 +113,7 @@ class Joining:
             resolve=self._resolve_seed,
             request_join=self._request_join,
             is_live_at=self._has_live_member_at,
-            has_peers=self.has_live_peers,
+            has_peers=self._has_company,
             is_own_address=local.is_own,
             on_own_seed=self._own_seed_found,
             is_our_turn=peer.membership.is_our_turn_to_retry,
@@ -169,7 +178,7 @@ class Joining:
                 advertise=self._advertised.address
                 if self._advertised.is_settled
                 else None,
-                has_peers=self.has_live_peers,
+                has_peers=self._has_company,
                 live_keys=self._peer.membership.live_keys,
                 join=join,
             )
@@ -196,6 +205,7 @@ class Joining:
                 self._on_warning,
             )
 
+    @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
         """
         Make one attempt to join through each of the given ``HOST:PORT`` seeds.
@@ -238,7 +248,7 @@ class Joining:
             case events.Joined(address):
                 self._advertised.member_contacted(address.host)
                 self.seeds.join_finished(address, None)
-                self._has_seed_list |= self.has_live_peers()
+                self._has_seed_list |= self._has_company()
                 self.check_joined(at_once=True)
             case events.JoinFailed(address, reason):
                 if _is_unanswered(event):
@@ -272,11 +282,33 @@ class Joining:
             return
         if not self._other_seeds:
             self._joined.fire(None)
-        elif (at_once or not self._has_found_peer) and self.has_live_peers():
+        elif (at_once or not self._has_found_peer) and self._has_company():
             self._has_found_peer = True
             deadline = self._reactor.seconds() + MEMBER_LIST_WAIT
             # Let the owner receive the remaining events of this turn first.
             self._transport.call_later(0, self._fire_when_complete, deadline)
+
+    def explain_failure(self, failure: events.JoinFailed) -> events.JoinFailed:
+        """Add advice to the error of a join that timed out, or that needs a key."""
+        if any(phrase in failure.reason for phrase in TIMEOUT_PHRASES):
+            return replace(failure, reason=f"{failure.reason}; {TIMEOUT_ADVICE}")
+        if KEY_REQUIRED not in failure.reason:
+            return failure
+        if self._settings.data_dir is None:
+            advice = (
+                "if the cluster has a shared key, pass it as keyring=. A team has none:"
+                " to join one, accept an invite in a data directory, and pass that as"
+                " data="
+            )
+        else:
+            advice = (
+                "copy keyring.json from a member to"
+                f" {self._settings.data / 'keyring.json'}, then restart this node. For"
+                " a Serf cluster, the file must contain the agents' -encrypt key as"
+                ' ["KEY"]. To join a team, ask for an invite instead'
+            )
+        reason = f"the cluster is encrypted and this node has no key; {advice}"
+        return replace(failure, reason=reason)
 
     def is_expected_failure(self, event: object) -> bool:
         """
@@ -303,10 +335,6 @@ class Joining:
     def has_other_seeds(self) -> bool:
         """Whether this node has a seed that is not known to be its own address."""
         return bool(self._other_seeds)
-
-    def has_live_peers(self) -> bool:
-        """Return whether any other member is alive or suspect."""
-        return self._peer.membership.state.members.live_count > 1
 
     def is_receiving_list(self) -> bool:
         """Return whether a member list is arriving, or is being decoded or merged."""

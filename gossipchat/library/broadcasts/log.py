@@ -258,7 +258,7 @@ class BroadcastLog:
             return False
         member.driver.feed(AskForReceipts())
         copies = chat_of(member.peer).receipts.copies
-        return not (copies.unconfirmed() and member.joining.has_live_peers())
+        return not (copies.unconfirmed() and member.members.has_company())
 
     def _problems(self) -> Iterator[Problem]:
         # The program's threads can change the queue, so iterate over a copy.

@@ -208,7 +208,7 @@ class Wait:
         """Return the other members that have a log, except those that have left."""
         return [
             each
-            for each in self._member.members()
+            for each in self._member.members.all()
             if each.status is not Status.LEFT and self._is_other_with_chat(each)
         ]
 

@@ -178,7 +178,7 @@ class FollowingView(ProgramView):
             return
         if not self._lifecycle.started.has_fired:
             # The start lists the members of the last run, without reporting them.
-            for name in local.names():
+            for name in local.members.names():
                 self._take_snapshot(local, name)
         for change in changes:
             self._track(local, change)
@@ -201,7 +201,7 @@ class FollowingView(ProgramView):
             case MemberChanged(member):
                 self._take_snapshot(local, member.name)
                 self._tracker.member_updated(self._as_seen(member))
-            case LeaveIntentChanged(name) if listed := local.member_named(name):
+            case LeaveIntentChanged(name) if listed := local.members.named(name):
                 self._take_snapshot(local, name)
                 self._tracker.member_updated(self._as_seen(listed))
             case MemberForgotten(name):
@@ -214,7 +214,7 @@ class FollowingView(ProgramView):
                 self._take_snapshot(local, local.name)
                 self._take_snapshot(local, previous_name)
                 # The member that has this name now, if any, is reported next.
-                self._set_candidate(local.name, local.tags)
+                self._set_candidate(local.name, local.members.local_tags)
                 self._set_candidate(previous_name, None)
                 self._new_changes += self._own_change(local, ChangeKind.RENAMED)
 
@@ -223,7 +223,7 @@ class FollowingView(ProgramView):
         self.set_candidate(name, tags)
 
     def _take_snapshot(self, local: RunningMember, name: NodeName) -> None:
-        listed = local.member_named(name)
+        listed = local.members.named(name)
         member = None if listed is None else self._as_seen(listed)
         self.set_snapshot(name, member)
         self.snapshots.notify((name, member))
@@ -274,5 +274,5 @@ class FollowingView(ProgramView):
         self._report(held)
 
     def _own_change(self, local: RunningMember, kind: ChangeKind) -> list[Change]:
-        member = local.member_named(local.name)
+        member = local.members.named(local.name)
         return [Change(kind=kind, member=self._as_seen(member))] if member else []

@@ -102,7 +102,9 @@ class Checks:
         changed = dict(sorted(new.all_tags.items() - old.all_tags.items()))
         for key in new.checks.keys() - old.checks.keys():
             # The tag may have been set or removed since the node started.
-            changed.setdefault(key, self._member.tags.get(key, new.all_tags[key]))
+            changed.setdefault(
+                key, self._member.members.local_tags.get(key, new.all_tags[key])
+            )
         removed = sorted(old.all_tags.keys() - new.all_tags.keys())
         await self._apply(new.checks, put=changed, drop=removed)
 
@@ -170,7 +172,9 @@ class Checks:
         # The command may need the value of its own tag in order to succeed.
         withheld = self._member.peer.membership.state.serf.withheld_tags
         environment = command_environment(
-            self._member, {**self._member.tags, **withheld}, {"EVENT": "check"}
+            self._member,
+            {**self._member.members.local_tags, **withheld},
+            {"EVENT": "check"},
         )
         try:
             self._reactor.spawnProcess(process, argv[0], argv, environment)

@@ -299,7 +299,7 @@ class EventHandlers:
 
     def _respond(self, label: str, query: QueryReceived, response: bytes) -> None:
         try:
-            self._node.respond(query, response)
+            self._node.queries.respond(query, response)
         except UsageError as exc:
             self._warn(label, "produced too much output", str(exc))
         if self._reactor.seconds() > query.deadline:
@@ -308,7 +308,9 @@ class EventHandlers:
 
     def _environment(self, event: HandlerEvent) -> dict[bytes, bytes]:
         variables = {"EVENT": event.kind, **dict(event.variables)}
-        environment = command_environment(self._node, self._node.tags, variables)
+        environment = command_environment(
+            self._node, self._node.members.local_tags, variables
+        )
         if event.kind == "query":
             callers = event.request.callers if event.request else ()
             names = json.dumps([*callers, event.name])

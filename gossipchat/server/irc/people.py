@@ -131,7 +131,7 @@ class PeopleTable:
         self._unsubscribe = call_all(
             people.watch(Presence, lambda new: self._mark_stale(new.person)),
             people.watch(PersonChanged, lambda new: self._mark_stale(new.person.id)),
-            self._node.member.watch_status(self._handle_status),
+            self._node.member.status_watch.add(self._handle_status),
         )
         self._node.member.warnings.problems()  # They say whose devices are cut off.
         self._mark_everyone_stale()

@@ -96,8 +96,8 @@ class RpcSession:
             return search_regex(f"^{expression}$", value)[0]
 
         members = []
-        for name in self._node.names():
-            member = self._node.member_named(name)
+        for name in self._node.members.names():
+            member = self._node.members.named(name)
             if member is None:
                 continue
             for expression, value in _conditions(wanted, member):
@@ -112,7 +112,7 @@ class RpcSession:
     async def _join(self, request: RpcRequest) -> Response:
         if request.body.replay and not self._node.settings.replay:
             raise RefusedError("to replay events, start the node with --replay")
-        joined = await self._node.join_any(request.body.existing)
+        joined = await self._node.joining.join_any(request.body.existing)
         return [encode_response(request.seq, {"Num": joined})]
 
     async def _leave(self, request: RpcRequest) -> Response:
@@ -120,17 +120,17 @@ class RpcSession:
         return [encode_response(request.seq)]
 
     async def _force_leave(self, request: RpcRequest) -> Response:
-        self._node.force_leave(request.body.node, prune=request.body.prune)
+        self._node.members.force_leave(request.body.node, prune=request.body.prune)
         return [encode_response(request.seq)]
 
     async def _tags(self, request: RpcRequest) -> Response:
         body: protocol.TagsBody = request.body
         dropped = [tag for tag in body.delete_tags if tag not in body.tags]
-        await self._node.set_tags(body.tags, dropped)
+        await self._node.members.set_tags(body.tags, dropped)
         return [encode_response(request.seq)]
 
     async def _get_coordinate(self, request: RpcRequest) -> Response:
-        coordinate = self._node.coordinate_of(request.body.node)
+        coordinate = self._node.members.coordinate_of(request.body.node)
         fields: dict[str, object] = {}
         if coordinate is not None:
             fields = {
@@ -143,7 +143,7 @@ class RpcSession:
         return [encode_response(request.seq, body)]
 
     async def _stats(self, request: RpcRequest) -> Response:
-        info = self._node.info()
+        info = self._node.health.info()
         info["event_handlers"] = {
             event_type if ":" in event_type else f"{event_type}:": handler.command
             for handler in self._node.settings.event_handlers
@@ -159,7 +159,7 @@ class RpcSession:
         operation = request.command.partition("-")[0]
         key = None if request.body is None else parse_key(request.body.key)
         # Serf's clients have no way to confirm a change, and Serf never asks.
-        result = await self._node.keys(operation, key, force=True)
+        result = await self._node.cluster_keys.request(operation, key, force=True)
         error = ""
         if result.problems:
             error = f"{len(result.problems)}/{result.members} nodes reported failure"
@@ -178,7 +178,7 @@ class RpcSession:
 
     async def _event(self, request: RpcRequest) -> Response:
         body: protocol.EventBody = request.body
-        await self._node.event(
+        await self._node.queries.send_event(
             body.name, protocol.to_bytes(body.payload), body.coalesce
         )
         return [encode_response(request.seq)]
@@ -197,7 +197,7 @@ class RpcSession:
             send(_query_record(request.seq, kind, reply.sender, reply.payload))
 
         failures: list[Failure] = []
-        finished = self._node.query(
+        finished = self._node.queries.send_query(
             body.name,
             protocol.to_bytes(body.payload),
             body.timeout / NANOSECONDS_PER_SECOND or None,
@@ -218,7 +218,7 @@ class RpcSession:
         return []
 
     async def _ping(self, seq: int) -> Response:
-        acked = (await self._node.reachability()).acked
+        acked = (await self._node.members.reachability()).acked
         acks = [_query_record(seq, "ack", name) for name in acked]
         return [encode_response(seq), *acks, _query_record(seq, "done")]
 
@@ -226,7 +226,7 @@ class RpcSession:
         query = self._queries.pop(request.body.id, None)
         if query is None or self._now() > query.deadline:
             raise RefusedError("No pending queries matching ID")
-        self._node.respond(query, protocol.to_bytes(request.body.payload))
+        self._node.queries.respond(query, protocol.to_bytes(request.body.payload))
         return [encode_response(request.seq)]
 
     # --- Streams ----------------------------------------------------------------------

@@ -60,7 +60,7 @@ class Instant(NamedTuple):
 
 
 class PeerEvidence(Protocol):
-    """What the tracker asks of the member list. ``RunningMember`` has the details."""
+    """What the tracker asks of the member list. ``KnownMembers`` has the details."""
 
     def live_peers(self) -> Iterator[Member]:
         """Iterate over the other gossipchat nodes that are alive or suspect."""

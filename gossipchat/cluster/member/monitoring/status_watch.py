@@ -44,9 +44,18 @@ class StatusWatch:
     def add(
         self,
         watcher: Callable[[NodeStatus], None],
-        as_seen: Callable[[NodeStatus], NodeStatus],
+        as_seen: Callable[[NodeStatus], NodeStatus] = lambda status: status,
     ) -> Unsubscribe:
-        """Call a watcher with its view of the status, now and whenever it changes."""
+        """
+        Call a watcher with the current status, and again whenever it changes.
+
+        Changes that affect only counters are not reported.
+
+        Args:
+            watcher: Receives the status.
+            as_seen: Adapts the status to the watcher before changes are looked for,
+                because people can have warnings that the node's operator lacks.
+        """
         last_reported = None
 
         def notify_if_changed(status: NodeStatus) -> None:

@@ -57,7 +57,7 @@ def _resume(caller: ClusterCaller, request: schema.ResumeRequest) -> Done:
 
 @HANDLERS.register
 async def _status(caller: ClusterCaller, request: schema.StatusRequest) -> NodeStatus:
-    return caller.visible_status(await caller.member.status())
+    return caller.visible_status(await caller.member.health.status())
 
 
 @HANDLERS.register
@@ -68,7 +68,7 @@ def _watch_status(
     return Listing[NodeStatus](
         no_items,
         lambda status: status,
-        watch=partial(caller.member.watch_status, as_seen=caller.visible_status),
+        watch=partial(caller.member.status_watch.add, as_seen=caller.visible_status),
         key=lambda _: None,
     )
 
@@ -98,8 +98,9 @@ def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStrea
 
     def fetch() -> Iterator[Member]:
         # Look each member up lazily, so that a slow reader gets its current state.
-        names = node.names() if request.names is None else dict.fromkeys(request.names)
-        members = map(node.member_named, names)
+        known = node.members
+        names = known.names() if request.names is None else dict.fromkeys(request.names)
+        members = map(known.named, names)
         return (member for member in members if member is not None)
 
     def render_change(member: Member, changed_ms: int) -> schema.MemberInfo:
@@ -108,7 +109,7 @@ def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStrea
     return Listing(
         fetch,
         partial(_member_info, node),
-        watch=node.watch_members if request.follow else None,
+        watch=node.members.watch if request.follow else None,
         render_change=render_change,
         wall_ms=caller.wall_ms,
         key=lambda member: member.name,
@@ -117,7 +118,7 @@ def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStrea
 
 @HANDLERS.register
 def _info(caller: ClusterCaller, request: schema.InfoRequest) -> schema.NodeInfo:
-    return msgspec.convert(caller.member.info(), schema.NodeInfo)
+    return msgspec.convert(caller.member.health.info(), schema.NodeInfo)
 
 
 @HANDLERS.register
@@ -160,12 +161,13 @@ async def _join_cluster(
         raise RefusedError("only the computer that runs gossipchat can choose seeds")
     if not request.seeds:
         raise UsageError("seeds must contain at least one HOST:PORT")
-    return schema.SeedsJoined(joined=await caller.member.join_any(request.seeds))
+    joined = await caller.member.joining.join_any(request.seeds)
+    return schema.SeedsJoined(joined=joined)
 
 
 @HANDLERS.register
 async def _forget(caller: ClusterCaller, request: schema.ForgetRequest) -> Done:
-    await caller.member.forget(NodeName(request.name))
+    await caller.member.members.forget(NodeName(request.name))
     return Done()
 
 
@@ -173,17 +175,18 @@ async def _forget(caller: ClusterCaller, request: schema.ForgetRequest) -> Done:
 async def _event(
     caller: ClusterCaller, request: schema.EventRequest
 ) -> schema.EventInfo:
-    return _event_info(await caller.member.event(request.name, request.payload))
+    event = await caller.member.queries.send_event(request.name, request.payload)
+    return _event_info(event)
 
 
 @HANDLERS.register
 def _events(caller: ClusterCaller, request: schema.EventsRequest) -> ItemStream:
     if not request.follow:
-        return Listing(caller.member.recent_events, _event_info)
+        return Listing(caller.member.queries.recent_events, _event_info)
     return Listing(
         no_items,
         _event_info,
-        watch=caller.member.watch_events,
+        watch=caller.member.queries.watch_events,
         max_queued=MAX_QUEUED_EVENTS,
     )
 
@@ -192,7 +195,7 @@ def _events(caller: ClusterCaller, request: schema.EventsRequest) -> ItemStream:
 def _query(caller: ClusterCaller, request: schema.QueryRequest) -> ItemStream:
     def run_query() -> Deferred[list[QueryReply]]:
         # Replies are queued as changes. The empty result ends the stream.
-        finished = caller.member.query(
+        finished = caller.member.queries.send_query(
             request.name,
             request.payload,
             request.timeout,
@@ -214,7 +217,9 @@ async def _keys(caller: ClusterCaller, request: schema.KeysRequest) -> schema.Ke
     if not is_list and request.key is None:
         raise UsageError(f"the {request.operation} operation requires a key")
     key = None if request.key is None else parse_key(request.key)
-    result = await caller.member.keys(request.operation.value, key, force=request.force)
+    result = await caller.member.cluster_keys.request(
+        request.operation.value, key, force=request.force
+    )
     return schema.KeysInfo(
         primary=result.primary,
         keys=dict(result.keys),
@@ -230,7 +235,7 @@ async def _tags(caller: ClusterCaller, request: schema.TagsRequest) -> schema.Ta
     if not request.set and not request.remove:
         raise UsageError("specify at least one tag to set or remove")
     return schema.TagsInfo(
-        tags=await caller.member.set_tags(request.set, request.remove)
+        tags=await caller.member.members.set_tags(request.set, request.remove)
     )
 
 
@@ -238,7 +243,7 @@ async def _tags(caller: ClusterCaller, request: schema.TagsRequest) -> schema.Ta
 async def _reachability(
     caller: ClusterCaller, request: schema.ReachabilityRequest
 ) -> schema.ReachabilityInfo:
-    result = await caller.member.reachability()
+    result = await caller.member.members.reachability()
     return schema.ReachabilityInfo(
         acked=result.acked, unresponsive=result.unresponsive, indirect=result.indirect
     )
@@ -249,7 +254,7 @@ async def _rtt(
     caller: ClusterCaller, request: schema.RttRequest
 ) -> schema.RoundTripTime:
     destination = None if request.b is None else NodeName(request.b)
-    seconds = await caller.member.rtt(NodeName(request.a), destination)
+    seconds = await caller.member.members.rtt(NodeName(request.a), destination)
     return schema.RoundTripTime(
         source=request.a,
         to=destination or caller.member.name,
@@ -263,7 +268,7 @@ def _member_info(
     cause = None
     if member.status is Status.DEAD:
         cause = "crashed" if member.crash_confirmed else "unresponsive"
-    route = node.route_to(member)
+    route = node.members.route_to(member)
     return schema.MemberInfo(
         name=member.name,
         id=None if member.key is None else member.key.hex(),
@@ -276,12 +281,12 @@ def _member_info(
         incarnation=member.incarnation,
         rtt_ms=None if member.rtt is None else round(member.rtt * 1000, 3),
         tags=dict(member.tags),
-        since=iso_time(node.changed_ms(member)),
+        since=iso_time(node.members.changed_ms(member)),
         time=time,
         cause=cause,
         is_server=is_server(node.peer, member),
-        parent=node.parent_for(member),
-        has_seen_go=not member.is_live and node.has_seen_go(member),
+        parent=node.members.parent_for(member),
+        has_seen_go=not member.is_live and node.members.has_seen_go(member),
     )
 
 

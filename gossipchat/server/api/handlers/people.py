@@ -469,13 +469,13 @@ def _device_info(local: ChatNode, person: Person, key: AuthorKey) -> schema.Devi
     node = people.table.devices.node_of(key)
     announced = people.table.devices.version_of(key)
     name = people.node_name(key)
-    member = local.member.member_named(name)
+    member = local.member.members.named(name)
     if member is not None and member.key != node:
         member = None  # Another device has taken the name.
     is_running = member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
     last_seen = None
     if member is not None and not is_running:
-        last_seen = iso_time(local.member.changed_ms(member))
+        last_seen = iso_time(local.member.members.changed_ms(member))
     return schema.DeviceInfo(
         id=key.hex(),
         name=people.device_label(key),

@@ -93,7 +93,7 @@ def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
         return call_all(
             node.team_admin.watch(watcher),
             node.people.watch(ServerChanged, lambda _: watcher(None)),
-            node.member.watch_members(handle_member),
+            node.member.members.watch(handle_member),
         )
 
     return Listing(

@@ -320,5 +320,5 @@ def _is_person(caller: Caller, name: str) -> bool:
     except AmbiguousHandleError:
         return True
     except UnknownPersonError:
-        return caller.node.member.member_named(NodeName(name)) is not None
+        return caller.node.member.members.named(NodeName(name)) is not None
     return True

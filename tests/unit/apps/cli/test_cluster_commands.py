@@ -157,7 +157,7 @@ async def test_reachability_command_says_who_responds_only_via_others(
 async def test_status_says_that_messages_get_through_only_if_there_is_a_link(
     served: ServedNode, alive: int, links: int, expected: str
 ) -> None:
-    status = await served.node.member.status()
+    status = await served.node.member.health.status()
 
     lines = format_status(replace(status, members={"alive": alive}, links=links))
 
@@ -167,7 +167,7 @@ async def test_status_says_that_messages_get_through_only_if_there_is_a_link(
 async def test_status_stays_short_when_hundreds_of_members_are_dead(
     served: ServedNode,
 ) -> None:
-    status = await served.node.member.status()
+    status = await served.node.member.health.status()
     names = tuple(NodeName(f"web-{number}") for number in range(500))
 
     lines = format_status(replace(status, unreachable=names))
@@ -206,7 +206,7 @@ async def test_forget_removes_a_dead_member(served: ServedNode) -> None:
     command = await run_on(served, "cluster", "forget", "bob")
 
     assert command.lines == ["Removed bob from the member list."]
-    assert served.node.member.names() == ["alice"]
+    assert served.node.member.members.names() == ["alice"]
 
 
 @pytest.mark.parametrize("name", ["leave", "stop"])

@@ -313,7 +313,7 @@ def test_devices_and_people_stay_unreachable_while_a_partition_lasts() -> None:
 def test_member_panel_drops_a_member_that_the_node_has_forgotten() -> None:
     ui = ui_with_colleagues("bob", "carol")
     set_status(ui, Status.DEAD, "bob")
-    result_of(ui.node.member.forget("bob-pc"))
+    result_of(ui.node.member.members.forget("bob-pc"))
 
     assert "bob-pc" not in listed_states(ui)
     assert ui.status_bar == "1 #lobby 2 online"

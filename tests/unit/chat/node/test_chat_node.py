@@ -2,7 +2,6 @@
 
 import gc
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -30,8 +29,8 @@ from gossipchat.cluster.member.changes import Change
 from gossipchat.cluster.member.monitoring.status_watch import (
     STATUS_POLL_INTERVAL,
     STATUS_REFRESH_DELAY,
+    StatusWatch,
 )
-from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import (
     Member,
     MemberForgotten,
@@ -169,12 +168,13 @@ def test_status_watcher_gets_the_current_status_and_then_only_changes(
     first: list[NodeStatus] = []
     second: list[NodeStatus] = []
     timers = node.clock.getDelayedCalls()[:]
-    # The fake member's own method reports at once, without polling.
-    watch_status = partial(RunningMember.watch_status, node.member)
+    # The fake member's own watch reports at once, without polling.
+    node.member.status_watch = StatusWatch(node.clock, node.member.health.status)
+    watch_status = node.member.status_watch.add
 
     unsubscribe_first = watch_status(first.append)
     node.clock.pump([0, STATUS_POLL_INTERVAL, STATUS_POLL_INTERVAL])
-    node.member.by_name["bob"] = node.make_member("bob", Status.DEAD)
+    node.member.members.by_name["bob"] = node.make_member("bob", Status.DEAD)
     node.driver.on_event("any event")
     node.clock.advance(STATUS_REFRESH_DELAY)
     assert [status.unreachable for status in first] == [(), ("bob",)]

@@ -25,7 +25,7 @@ def test_event_queue_of_a_slow_handler_is_bounded() -> None:
     """
     clock = Clock()
     reactor = Mock(callLater=clock.callLater, seconds=clock.seconds)
-    node = Mock(tags={})
+    node = Mock(members=Mock(local_tags={}))
     node.name = "amy"
     node.settings.event_handlers = [EventHandler.parse("uptime")]
     handlers = EventHandlers(reactor, node)

@@ -210,7 +210,7 @@ class AbsenceText:
         return effects
 
     def _name_of(self, computer: AuthorKey) -> str:
-        member = self._member.member_with_key(computer)
+        member = self._member.members.with_key(computer)
         known_as = member.name if member else self._people.devices.name_of(computer)
         return escape_invisible(known_as or computer.hex()[:8])
 
@@ -236,7 +236,9 @@ class AbsenceText:
         return names
 
     def _since_ms(self, lost: Members) -> int:
-        return self._member.changed_ms(min(lost.values(), key=attrgetter("changed_at")))
+        return self._member.members.changed_ms(
+            min(lost.values(), key=attrgetter("changed_at"))
+        )
 
 
 def is_silent(member: Member) -> bool:

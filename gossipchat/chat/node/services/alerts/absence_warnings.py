@@ -88,7 +88,7 @@ class AbsenceWarnings:
 
     def _drop_of(self, node: AuthorKey) -> Members:
         """Return who has lately fallen silent with a node, as behind a bad uplink."""
-        member = self._member.member_with_key(node)
+        member = self._member.members.with_key(node)
         if member is None or self._people.roster is None:
             return {}
         earliest = self._now() - PARTITION_MEMORY
@@ -176,19 +176,19 @@ class AbsenceWarnings:
 
     def _may_relay(self, server: Member, other: Member) -> bool:
         """Return whether this node may depend on a server to reach another member."""
-        ends = (other, self._member.member_with_key(self._member.key) or other)
+        ends = (other, self._member.members.with_key(self._member.key) or other)
         needs_relay = any(each.address.is_relayed for each in ends)
         return needs_relay and not server.address.is_relayed
 
     def _groups_that_went(self) -> list[Members]:
         """Return who is missing in each outage that this node saw begin, in order."""
         groups: dict[ClusterOutage, Members] = {}
-        for key, member in self._member.lost_peers().items():
+        for key, member in self._member.members.lost_peers().items():
             absence = self._tracker.missing.get(member.name)
             if (
                 absence
                 and self._nodes.is_expected(key)
-                and self._member.has_seen_go(member)
+                and self._member.members.has_seen_go(member)
             ):
                 groups.setdefault(absence.outage, {})[key] = member
         outages = sorted(groups, key=lambda each: each.id)
@@ -217,7 +217,7 @@ class AbsenceWarnings:
 
     def _may_explain(self, returned: MemberAbsence, other: Member) -> bool:
         """Return whether a member may have been lost only because a server was."""
-        server = self._member.member_named(returned.name)
+        server = self._member.members.named(returned.name)
         if server is None or other.changed_at > server.changed_at >= returned.lost_at:
             return False
         # A node that lost everyone at once may have been away during a restart.
@@ -239,7 +239,7 @@ class AbsenceWarnings:
         ):
             return {}
         last = (self._groups_that_went() or [{}])[-1]
-        gone = self._member.lost_peers().values()
+        gone = self._member.members.lost_peers().values()
         went_at = max(map(_changed_at, last.values()), default=inf)
         if last.keys() & {*but} or max(map(_changed_at, gone), default=0) >= (
             went_at + TOGETHER

@@ -27,7 +27,7 @@ class Connectivity:
         self._nodes = nodes
         self._reached_from: dict[AuthorKey, str | None] = {}
         """The local IP address from which each server was last reached."""
-        member.watch_members(self._handle_member)
+        member.members.watch(self._handle_member)
 
     def is_offline(self) -> bool:
         """Return whether this computer has no route to any member of its team."""
@@ -35,18 +35,18 @@ class Connectivity:
             return False
         direct = [
             member
-            for key, member in self._member.lost_peers().items()
+            for key, member in self._member.members.lost_peers().items()
             if self._nodes.is_expected(key) and not member.address.is_relayed
         ]
         if not direct or any(map(_route_to, direct)):
             return False
         # Members behind NAT are declared dead only some seconds after their relay.
-        live = self._member.live_peers()
+        live = self._member.members.live_peers()
         return not any(_route_to(each) or _route_over_lan(each) for each in live)
 
     def has_company(self) -> bool:
         """Return whether another gossipchat node is alive or suspect."""
-        return any(self._member.live_peers())
+        return any(self._member.members.live_peers())
 
     def can_blame(self, servers: Collection[AuthorKey]) -> bool:
         """Return whether lost servers mean more than that this computer has moved."""
@@ -58,7 +58,7 @@ class Connectivity:
         """Return whether this node has reason to blame a lost server and not itself."""
         if self._member.key in self._servers.names():
             return True  # At night, no laptop may be left to compare with.
-        server = self._member.member_with_key(lost)
+        server = self._member.members.with_key(lost)
         if server and (server.crash_confirmed or server.status is Status.LEFT):
             return True
         return self.has_company()
@@ -70,7 +70,7 @@ class Connectivity:
         Someone who works from home has no other member to compare with. Turning off the
         Wi-Fi or the VPN, or moving elsewhere, takes away the address or the route.
         """
-        server = self._member.member_with_key(key)
+        server = self._member.members.with_key(key)
         source = self._reached_from.get(key)
         if server is None or source is None:
             return False

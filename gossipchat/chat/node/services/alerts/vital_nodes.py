@@ -62,7 +62,7 @@ class VitalNodes:
 
     def is_up(self, node: AuthorKey) -> bool:
         """Return whether a node is alive or suspect."""
-        member = self._member.member_with_key(node)
+        member = self._member.members.with_key(node)
         return member is not None and member.is_live
 
     def is_lost(self, device: AuthorKey) -> bool:
@@ -71,7 +71,7 @@ class VitalNodes:
 
     def listed(self, nodes: Iterable[AuthorKey]) -> list[Member]:
         """Return those of some nodes that are in the member list, sorted by key."""
-        return list(filter(None, map(self._member.member_with_key, sorted(nodes))))
+        return list(filter(None, map(self._member.members.with_key, sorted(nodes))))
 
     def lost_servers(self) -> list[AuthorKey]:
         """Return the team's servers that are missing."""
@@ -80,7 +80,7 @@ class VitalNodes:
             key
             for key in filter(self.is_lost, self._servers.names())
             # A server that has just been added is on the roster before it joins.
-            if self._member.member_with_key(key)
+            if self._member.members.with_key(key)
             or profiles[self._people.devices.person_on(key)].address
         ]
 
@@ -107,7 +107,7 @@ class VitalNodes:
         if roster is None:
             # Outside a team, nothing tells a node that is gone for good from one that
             # is away, so its notice lasts as long as the member list remembers it.
-            return self._member.member_with_key(node) is not None
+            return self._member.members.with_key(node) is not None
         return node not in roster.servers and node not in roster.hosts
 
     def _report_alert_hosts(self) -> None:

@@ -276,7 +276,9 @@ class ChatStorage:
             )
         if self._transport.is_stopped or not await self._has_unconfirmed_messages():
             return True
-        is_standalone = not self._settings.seeds and len(self._member.names()) == 1
+        is_standalone = (
+            not self._settings.seeds and len(self._member.members.names()) == 1
+        )
         if not is_standalone:
             log.warn(UNDELIVERED_WARNING + ("" if self._has_person else FLUSH_ADVICE))
         return False
@@ -450,7 +452,7 @@ class ChatStorage:
         if member.is_leaving or not self._peer.routing.is_relayed:
             return []
         relays = [
-            member.member_named(name) for name in self._peer.routing.relay_names()
+            member.members.named(name) for name in self._peer.routing.relay_names()
         ]
         if relays and all(relay and KIND_TAG in relay.tags for relay in relays):
             return [warnings.RELAYS_WITHOUT_CHAT.problem(RELAY_WITHOUT_CHAT_WARNING)]

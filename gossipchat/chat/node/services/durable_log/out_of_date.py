@@ -122,8 +122,10 @@ def describe_unreachable(
     member: RunningMember, people: PeopleService, departing: Set[AuthorKey]
 ) -> str:
     """Name the unreachable nodes that may have entries of the departing devices."""
-    live = {each.key for each in member.live_peers()}
-    lost_at = {key: each.changed_at for key, each in member.lost_peers().items()}
+    live = {each.key for each in member.members.live_peers()}
+    lost_at = {
+        key: each.changed_at for key, each in member.members.lost_peers().items()
+    }
     now = member.reactor.seconds()
 
     def describe(device: AuthorKey) -> str:

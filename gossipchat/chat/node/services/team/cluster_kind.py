@@ -13,7 +13,7 @@ def admission_mode_of(member: RunningMember) -> AdmissionMode:
     settings = member.settings
     if member.keyring is not None or settings.open or settings.seeds:
         return AdmissionMode.SHARED_KEY
-    if member.knows_other_members():
+    if member.members.knows_others():
         return AdmissionMode.SHARED_KEY
     return AdmissionMode.ALONE
 

@@ -162,7 +162,7 @@ class HostRequests:
     def is_online(self, host: AuthorKey) -> bool:
         """Return whether another node is a live member, and so can be asked."""
         name = self._member.peer.name_of(host)
-        member = None if name is None else self._member.member_named(name)
+        member = None if name is None else self._member.members.named(name)
         return member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
 
     def is_request(self, payload: bytes) -> bool:

@@ -433,7 +433,7 @@ class InviteManager:
         allows_loopback = is_loopback(member.bound.host)
         others = [
             other.address
-            for other in member.members()
+            for other in member.members.all()
             if other.status is Status.ALIVE
             and other.key not in (None, member.key)
             and not other.address.is_relayed
@@ -453,7 +453,7 @@ class InviteManager:
     def _ipv6_servers(self) -> list[Address]:
         """Return where a host that has only IPv6 can reach the servers."""
         addresses = []
-        for other in self._member.members():
+        for other in self._member.members.all():
             if not is_server(self._member.peer, other):
                 continue
             if other.status is Status.ALIVE and IPV6_TAG in other.tags:

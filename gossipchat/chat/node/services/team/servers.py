@@ -182,7 +182,7 @@ class Servers:
         servers = self.all()
         texts = [server.address for server in servers if not server.is_online]
         routing = self._member.peer.routing
-        is_cut_off = not self._member.joining.has_live_peers() or (
+        is_cut_off = not self._member.members.has_company() or (
             routing.is_relayed and not routing.relay_names()
         )
         if is_cut_off:
@@ -221,7 +221,7 @@ class Servers:
             await deferLater(member.reactor, ANNOUNCE_INTERVAL)
 
     async def _set_tag(self, name: str, value: str | None) -> None:
-        if value != self._member.tags.get(name):
+        if value != self._member.members.local_tags.get(name):
             tags = {} if value is None else {name: value}
             request = TagsRequest(request_id=object(), put=tags, drop=(name,))
             with suppress(RefusedError):  # The operator's own tags have left no room.
@@ -235,7 +235,7 @@ class Servers:
         return None if host is None else str(Address(host, bound.port))
 
     def _live_member(self, key: AuthorKey) -> Member | None:
-        member = self._member.member_with_key(key)
+        member = self._member.members.with_key(key)
         return member if member is not None and member.is_live else None
 
 

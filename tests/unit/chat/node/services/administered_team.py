@@ -51,7 +51,7 @@ class AdministeredTeam(InlineTeam):
 
     def _list(self, name: str, status: Status, *, on: str) -> None:
         member = replace(self[on].make_member(name, status), key=self[name].key)
-        self[on].member.by_name[name] = member
+        self[on].member.members.by_name[name] = member
 
     def admin(self, name: str) -> TeamAdmin:
         admin = self[name].team_admin

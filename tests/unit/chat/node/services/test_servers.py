@@ -111,7 +111,7 @@ def test_lost_server_is_sought_only_at_a_valid_address(
     team.run()
     team.disconnect("hub")
     member: Any = team["anna"].member
-    member.joining = SimpleNamespace(has_live_peers=lambda: True)
+    member.members.has_company = lambda: True
     member.peer._routing = SimpleNamespace(is_relayed=False)
 
     assert team["anna"].servers.addresses_to_try() == expected

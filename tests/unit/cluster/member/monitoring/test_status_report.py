@@ -65,7 +65,7 @@ def request_status(node: FakeNode) -> list[Any]:
     transport.trust = MagicMock(problems=list)
     transport.proxy = None
     health = Health(node.member, joining=MagicMock(), storage=node.storage)
-    return outcome(Deferred.fromCoroutine(health.status()))
+    return outcome(health.status())
 
 
 def test_status_counts_missing_entries_over_several_reactor_turns(
@@ -224,8 +224,8 @@ def test_status_counts_deletions_and_warns_only_if_max_bytes_leaves_no_room(
 def test_relayed_node_is_warned_only_if_none_of_its_relays_carries_chat(
     peer: Any, node: FakeNode
 ) -> None:
-    node.member.by_name["chat"] = node.make_member("chat")
-    node.member.by_name["bare"] = replace(
+    node.member.members.by_name["chat"] = node.make_member("chat")
+    node.member.members.by_name["bare"] = replace(
         node.make_member("bare"), tags={KIND_TAG: "x"}
     )
     peer.routing.is_relayed = True

@@ -13,7 +13,7 @@ from tests.fakes import FakeNode
 
 def test_new_watcher_gets_the_status_at_once_without_work_for_the_others() -> None:
     clock = Clock()
-    watch = StatusWatch(clock, FakeNode().member.status)
+    watch = StatusWatch(clock, FakeNode().member.health.status)
     prepared_for: list[str] = []
     received: list[NodeStatus] = []
 
