@@ -26,7 +26,7 @@ OF_EVERY_NODE = {
 OF_CHAT = {
     "ChatNode._record_use_of_sessions",
     "FileService.start",
-    "OutageLog.start",
+    "DelayTracker.start",
     "PushSubscriptions.start",
     "Revocations.run",
     "StorageMaintenance.count_uptime",

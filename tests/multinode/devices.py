@@ -69,7 +69,7 @@ class Device(FakeNode):
 
     def _start_chat(self) -> None:
         super()._start_chat()
-        self.outages.wall_ms = self._now_ms
+        self.delays.wall_ms = self._now_ms
         self.member.outages.wall_ms = self._now_ms
 
     def _now_ms(self) -> int:

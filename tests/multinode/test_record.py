@@ -22,7 +22,7 @@ from gossipchat.chat.node.services.messaging.outage_history import (
     contact_changes,
 )
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.storage.reading.outages import END_OF_TIME
+from gossipchat.chat.storage.reading.delays import END_OF_TIME
 from gossipchat.client.moments import count_messages_above
 from gossipchat.cluster.membership.events import Status
 from gossipchat.server.api.caller import Caller
@@ -147,7 +147,7 @@ class Incident:
         """Crash Anna's node, and start it again."""
         self.wait(3)
         self.anna.restart()
-        self.anna.outages.start()
+        self.anna.delays.start()
         self.stop_awaiting()
         linked = [each for each in self.others if each not in self.cut_off]
         self.anna.set_reachable(*linked, is_reachable=True)
@@ -235,7 +235,7 @@ def incident() -> Iterator[Incident]:
     devices.spread_roster()
     devices.all.append(Device(devices.team, "cara"))
     anna, *others = devices.all
-    anna.outages.start()
+    anna.delays.start()
     anna.set_reachable(*others, is_reachable=True)
     yield Incident(anna=anna, others=others)
     for device in devices.all:

@@ -126,7 +126,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Whether it was passed on as it was written, rather than fetched afterward. This
     is not stored."""
     outage: int | None = None
-    """Set if the message was delayed, once it is read from disk. See ``OutageLog``."""
+    """Set if the message was delayed, once read from disk. See ``DelayTracker``."""
     late: bool = False
     """Whether the message sorts before a message that was already shown."""
     gap: bool = False
@@ -197,7 +197,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         if self.outage is not None or self.waited_ms:
             return True
         delay_ms = self.arrived_ms - self.wall_ms
-        # A shorter delay may be an error of the sender's clock. See ``OutageLog``.
+        # A shorter delay may be an error of the sender's clock. See ``DelayTracker``.
         is_stale = MAX_TIME_ERROR_MS < delay_ms < ALERT_LIFETIME_MS
         return is_stale and self.is_alert
 

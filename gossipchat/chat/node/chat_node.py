@@ -45,8 +45,8 @@ from gossipchat.chat.node.services.messaging.conversations import (
     ConversationList,
     RefreshScheduler,
 )
+from gossipchat.chat.node.services.messaging.delays import DelayTracker
 from gossipchat.chat.node.services.messaging.messages import MessageService
-from gossipchat.chat.node.services.messaging.outages import OutageLog
 from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.node.services.messaging.rooms import RoomService
 from gossipchat.chat.node.services.people.accounts import RECORD_USE_INTERVAL, Accounts
@@ -220,7 +220,7 @@ class ChatNode:
         if is_newcomer:
             choices = self._preferences.of(person).choices
             order_key = chat_of(self.member.peer).handovers.order_key
-            choices.merge(newcomer_choices(person, self.outages.wall_ms(), order_key))
+            choices.merge(newcomer_choices(person, self.delays.wall_ms(), order_key))
             await choices.file.flush()
 
     @deferred
@@ -268,7 +268,7 @@ class ChatNode:
         if self.member.key in self.servers.names():
             self.vital_nodes.own_crashes.start(wall_ms())
         self.warning_notifications.start()
-        self.outages.start()
+        self.delays.start()
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
@@ -316,8 +316,8 @@ class ChatNode:
         )
         self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
         member.resources.on_close(self._refreshes.stop)
-        self.outages = OutageLog(member, storage, self.people)
-        member.resources.on_close(self.outages.stop)
+        self.delays = DelayTracker(member, storage, self.people)
+        member.resources.on_close(self.delays.stop)
 
     def _build_alerts(self) -> None:
         member = self.member
@@ -371,9 +371,9 @@ class ChatNode:
         member.driver.add_handlers(
             dict.fromkeys(disk_effects, self.file_service.perform)
         )
-        member.members.watch(self.outages.handle_member)
-        member.outages.changes.add(self.outages.handle_absence)
-        self.outages.is_offline = self._connectivity.is_offline
+        member.members.watch(self.delays.handle_member)
+        member.outages.changes.add(self.delays.handle_absence)
+        self.delays.is_offline = self._connectivity.is_offline
         self.people.watch(PersonChanged, self._person_changed)
         self.webhooks.serve(self.host_requests)
 
@@ -433,7 +433,7 @@ class ChatNode:
 
     def _handle_message(self, message: ChatMessage) -> None:
         self.file_service.follow(message)
-        self.outages.handle_message(message)
+        self.delays.handle_message(message)
         self._refreshes.mark_arrival(message.conversation)
         self._watching[ChatMessage].notify(message)
 

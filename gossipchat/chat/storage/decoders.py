@@ -28,7 +28,7 @@ from gossipchat.chat.protocol.core.shared_items import (
     SharedItem,
     SharedRoomKeys,
 )
-from gossipchat.chat.storage.reading.outages import Absence, ContactState
+from gossipchat.chat.storage.reading.delays import Absence, ContactState
 from gossipchat.chat.storage.reading.read_sets import Skippable
 from gossipchat.chat.team.identity.statements import NameStatement
 from gossipchat.cluster.log.feed import FeedEnd

@@ -39,7 +39,7 @@ from gossipchat.chat.storage.private_rooms.room_records import (
     read_rooms_checked,
     read_summaries,
 )
-from gossipchat.chat.storage.reading.outages import ContactState, read_contact_state
+from gossipchat.chat.storage.reading.delays import ContactState, read_contact_state
 from gossipchat.chat.storage.writing.batch_writer import read_order_key
 from gossipchat.chat.storage.writing.facts import read_facts
 from gossipchat.chat.storage.writing.message_writer import has_due_withheld

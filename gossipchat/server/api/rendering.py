@@ -42,7 +42,7 @@ from gossipchat.chat.model.replies import (
 )
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.chat.node.services.attachments.file_links import FileLink
-from gossipchat.chat.node.services.messaging.outages import OutageLog
+from gossipchat.chat.node.services.messaging.delays import DelayTracker
 from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.node.services.messaging.threads import ListedThread
 from gossipchat.chat.team.identity.people import People
@@ -139,7 +139,7 @@ def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRende
     return MessageRenderer(
         view,
         caller.node.people.table,
-        caller.node.outages,
+        caller.node.delays,
         file_url,
         is_following=is_following,
     )
@@ -161,7 +161,7 @@ class MessageRenderer:
     Args:
         view: The reader's view.
         people: The source of names.
-        outages: Knows which messages were delayed.
+        delays: Knows which messages were delayed.
         file_url: Returns the reader's link to a file, given its message and its name.
         is_following: Whether the reader follows new messages.
     """
@@ -170,7 +170,7 @@ class MessageRenderer:
         self,
         view: PersonView,
         people: People,
-        outages: OutageLog,
+        delays: DelayTracker,
         file_url: Callable[[EntryId, str], str] = lambda message, name: "",
         *,
         is_following: bool = False,
@@ -179,7 +179,7 @@ class MessageRenderer:
         self._view = view
         self._people = people
         self._is_following = is_following
-        self._outages = outages
+        self._delays = delays
 
     def render(self, message: ChatMessage) -> schema.Message:
         """Render one message. This runs for every message and client."""
@@ -211,7 +211,7 @@ class MessageRenderer:
             arrived=iso_time(message.arrived_ms),
             sort_key=message.sort_key,
             is_alert=message.is_alert,
-            is_delayed=self._outages.is_delayed(message),
+            is_delayed=self._delays.is_delayed(message),
             written=iso_time(message.written_ms) if message.waited_ms else None,
             is_own=sender.id == view.id,
             is_mention=view.mutes.is_mention(message),
@@ -395,7 +395,7 @@ class MessageRenderer:
     def _changes(self, message: ChatMessage) -> tuple[schema.ChangeInfo, ...]:
         listed = []
         for change in message.changes:
-            is_delayed = self._outages.is_delayed(change)
+            is_delayed = self._delays.is_delayed(change)
             if not is_delayed and change.kind in (MessageKind.REACT, MessageKind.PIN):
                 continue
             reaction = f"{change.emoji} from {self._nick_of(change.sender)}"

@@ -22,7 +22,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``expired_n``: the highest arrival number of any such message.
     - ``old_floors``: the order key below which the first neighbors listed no floors.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
-    - ``contacts``: the ``ContactState``, as MessagePack. See ``outages``.
+    - ``contacts``: the ``ContactState``, as MessagePack. See ``reading.delays``.
     - ``open``: set while the database is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
     - ``written_at``: the wall time at which the node last wrote to any of its feeds.

@@ -1,4 +1,9 @@
-"""Store the outages that this node has seen, and find the messages they delayed."""
+"""
+Store which messages were delayed, and the absences of devices that explain it.
+
+Clients show each ``DelayPeriod`` as an outage, so the columns and fields that hold its
+ID are named ``outage``. See ``cluster.member.monitoring.outages`` for the record.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +48,11 @@ _IS_CHANGE = kind_in(kinds_of(Amendment | Topic))
 
 
 class AbsenceCause(StrEnum):
-    """How contact with a device ended."""
+    """
+    How contact with a device ended, in the values that every 1.x release can decode.
+
+    The first three restate the outage record's ``Cause``. It has none for the others.
+    """
 
     SILENCE = "silence"
     """It stopped responding, as it would behind a partition."""
@@ -107,8 +116,8 @@ class ContactState(Struct, frozen=True, kw_only=True):
     """The latest outages whose notices people have dismissed."""
 
 
-class Outage(Struct, frozen=True, kw_only=True):
-    """Some recorded absences that overlap, or closely follow each other."""
+class DelayPeriod(Struct, frozen=True, kw_only=True):
+    """The stored absences of one outage, or of a series, that held things up."""
 
     id: int
     absences: tuple[Absence, ...]
@@ -116,12 +125,12 @@ class Outage(Struct, frozen=True, kw_only=True):
 
     @property
     def since_ms(self) -> int:
-        """The time at which the outage began."""
+        """The time at which the period began."""
         return min(each.since_ms for each in self.absences)
 
     @property
     def until_ms(self) -> int | None:
-        """The time at which the outage ended, although some devices may stay away."""
+        """The time at which the period ended, although some devices may stay away."""
         ends = [each.until_ms for each in self.absences if each.until_ms]
         return max(ends, default=None)
 
@@ -148,14 +157,16 @@ class Outage(Struct, frozen=True, kw_only=True):
         return len(self.episodes) > 1
 
     @property
-    def episodes(self) -> list[Outage]:
-        """The consecutive parts of the outage, in which no device is lost twice."""
+    def episodes(self) -> list[DelayPeriod]:
+        """The consecutive parts of the period, in which no device is lost twice."""
         parts: list[dict[AuthorKey, Absence]] = []
         for absence in self.absences:
             if not parts or absence.device in parts[-1]:
                 parts.append({})
             parts[-1][absence.device] = absence
-        return [Outage(id=self.id, absences=tuple(part.values())) for part in parts]
+        return [
+            DelayPeriod(id=self.id, absences=tuple(part.values())) for part in parts
+        ]
 
     def ended_before(self, time_ms: int) -> bool:
         """Return whether all of the devices had returned before a time."""
@@ -175,12 +186,12 @@ class DelayedCount(NamedTuple):
 
 
 def read_contact_state(database: sqlite3.Connection) -> ContactState:
-    """Return the state that ``write_outages`` saved last."""
+    """Return the state that ``write_delays`` saved last."""
     encoded = get_mark(database, "contacts")
     return (encoded and try_decode(encoded, ContactState)) or ContactState()
 
 
-def write_outages(
+def write_delays(
     database: sqlite3.Connection,
     *,
     state: bytes,
@@ -206,14 +217,14 @@ def write_outages(
     )
 
 
-def read_outages(
+def read_periods(
     reader: Reader, since_ms: int, until_ms: int, ongoing: Container[int | None] = ()
-) -> list[Outage]:
+) -> list[DelayPeriod]:
     """
-    Return the outages that overlap a period, oldest first.
+    Return the periods that overlap a range of time, oldest first.
 
-    A device that never returns must not keep its outage in every later period. An
-    outage therefore ends with its last event, unless its ID is in ``ongoing``.
+    A device that never returns must not keep its period in every later range. A
+    period therefore ends with its last event, unless its ID is in ``ongoing``.
     """
     rows = reader.database.execute(
         """
@@ -227,34 +238,36 @@ def read_outages(
     for id, record in rows:
         if absence := try_decode(record, Absence):
             groups.setdefault(id, []).append(absence)
-    outages = [Outage(id=id, absences=tuple(group)) for id, group in groups.items()]
+    periods = [
+        DelayPeriod(id=id, absences=tuple(group)) for id, group in groups.items()
+    ]
     return [
         each
-        for each in outages
+        for each in periods
         if each.id in ongoing or (each.until_ms or each.since_ms) >= since_ms
     ]
 
 
-def has_delayed(reader: Reader, outage: Outage, scope: ConversationScope) -> bool:
-    """Return whether an outage delayed any message in a conversation."""
+def has_delayed(reader: Reader, period: DelayPeriod, scope: ConversationScope) -> bool:
+    """Return whether any message in a conversation was delayed in a period."""
     in_scope, parameters = scope_filter(scope)
-    where = f"outage = {outage.id} AND {in_scope}"
+    where = f"outage = {period.id} AND {in_scope}"
     return any(reader.select(where, 1, "delayed_entries", **parameters))
 
 
-def was_in_use(reader: Reader, outage: Outage, scope: ConversationScope) -> bool:
+def was_in_use(reader: Reader, period: DelayPeriod, scope: ConversationScope) -> bool:
     """Return whether a conversation was active, or relied on a server that was lost."""
     in_scope, parameters = scope_filter(scope)
-    servers = {each.device for each in outage.absences if each.is_server}
+    servers = {each.device for each in period.absences if each.is_server}
     rows = reader.database.execute(
         f"""
         SELECT wall, author FROM entries INDEXED BY entries_by_time
         CROSS JOIN feeds ON feeds.id = feed
         WHERE {in_scope} AND wall <= :until ORDER BY wall DESC LIMIT {RECENT_MESSAGES}
         """,
-        {**parameters, "until": outage.until_ms or END_OF_TIME},
+        {**parameters, "until": period.until_ms or END_OF_TIME},
     ).fetchall()
-    return any(wall >= outage.since_ms or author in servers for wall, author in rows)
+    return any(wall >= period.since_ms or author in servers for wall, author in rows)
 
 
 def count_by_sender(

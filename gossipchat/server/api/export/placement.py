@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from msgspec import Struct
 
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.chat.storage.reading.delays import END_OF_TIME, DelayPeriod
 from gossipchat.cluster.log.clock import COUNTER_BITS
 
 LOOKAHEAD = 200
@@ -33,7 +33,7 @@ class PlacedEntry(Struct, frozen=True, kw_only=True):
 
 async def place_entries(
     messages: AsyncIterator[ChatMessage],
-    outages: Iterable[Outage],
+    outages: Iterable[DelayPeriod],
     is_local: Callable[[ChatMessage], bool],
 ) -> AsyncIterator[PlacedEntry]:
     """

@@ -26,15 +26,15 @@ from gossipchat.chat.model.message import (
     ChatMessage,
     MessageChange,
 )
+from gossipchat.chat.node.services.messaging.delays import TRANSIT_MS
 from gossipchat.chat.node.services.messaging.outage_history import (
     THIS_DEVICE,
     ContactChange,
     contact_changes,
     name_absent,
 )
-from gossipchat.chat.node.services.messaging.outages import TRANSIT_MS
 from gossipchat.chat.node.services.messaging.person_files import MAX_READ_BYTES
-from gossipchat.chat.storage.reading.outages import END_OF_TIME, Outage
+from gossipchat.chat.storage.reading.delays import END_OF_TIME, DelayPeriod
 from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS, clamp_to_plausible
 from gossipchat.server.api.caller import Caller
 from gossipchat.server.api.export.placement import PlacedEntry, place_entries
@@ -119,7 +119,7 @@ class ExportedTimeline:
         self._view = caller.view
         # Unlike a browser's renderer, this one adds no links that give access to files.
         self._renderer = MessageRenderer(
-            self._view, self._node.people.table, self._node.outages
+            self._view, self._node.people.table, self._node.delays
         )
         self._conversations = list(
             dict.fromkeys(map(caller.view.names.resolve, request.rooms))
@@ -130,7 +130,7 @@ class ExportedTimeline:
             raise UsageError("the end of the timeline is before its start")
         self._zone = find_zone(request.time_zone) or UTC
         self._subject = caller.node_description
-        self._outages: list[Outage] = []
+        self._outages: list[DelayPeriod] = []
         names = [self._view.names.name_of(each) for each in self._conversations]
         self.title = f"Timeline of {join_with_and(names)}" if names else "Timeline"
         self.facts: dict[str, str] = {}
@@ -142,7 +142,7 @@ class ExportedTimeline:
         self._outages = await self._view.partitions.outages_in(
             self._conversations, self._since_ms, self._until_ms, even_if_quiet=True
         )
-        now_ms = self._node.outages.wall_ms()
+        now_ms = self._node.delays.wall_ms()
         nick = self._node.people.table.get(self._view.id).nick
         start = self._date_and_time(self._since_ms) if self._since_ms else "Up"
         seen_from = f"{self._node.member.name}, the device that {nick} uses"
@@ -298,7 +298,7 @@ class ExportedTimeline:
                 f"{self._subject} recorded these arrivals and outages. A phone or"
                 " browser that was cut off from it received the messages later."
             )
-        if absent := self._node.outages.still_silent(self._until_ms):
+        if absent := self._node.delays.still_silent(self._until_ms):
             names = join_with_and(name_absent(absent, self._node.people.table))
             yield (
                 f"{self._subject} could not reach {names} at the time of the export, so"

@@ -18,7 +18,7 @@ from gossipchat.chat.node.services.messaging.outage_history import (
 )
 from gossipchat.chat.node.services.messaging.partition_notices import PartitionNotice
 from gossipchat.chat.storage.messages.scopes import Thread
-from gossipchat.chat.storage.reading.outages import END_OF_TIME
+from gossipchat.chat.storage.reading.delays import END_OF_TIME
 from gossipchat.chat.storage.reading.unread import MAX_COUNT
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.server.api.caller import Caller
@@ -102,7 +102,7 @@ async def _count_unread(
     unread = await caller.view.reading.first_unread(
         conversation, before, MAX_COUNT, within
     )
-    delayed = sum(map(caller.node.outages.is_delayed, unread))
+    delayed = sum(map(caller.node.delays.is_delayed, unread))
     return schema.UnreadCount(count=len(unread), delayed=delayed)
 
 

@@ -304,7 +304,7 @@ def test_failed_refresh_of_the_partition_notices_is_not_logged_as_a_bug(
     node: FakeNode,
 ) -> None:
     node.owner.partitions.watch(lambda notice: None)
-    node.outages.watchers.notify(None)
+    node.delays.watchers.notify(None)
     node.database.close()
 
     with logging_failures():

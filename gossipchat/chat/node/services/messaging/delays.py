@@ -1,5 +1,5 @@
 """
-Record which entries were delayed, and which absences of devices were outages.
+Record which entries were delayed, and which absences of devices explain that.
 
 A closed laptop and a partitioned one look the same, so the record rests on what
 arrives. An entry is marked as delayed for one of two reasons:
@@ -9,9 +9,9 @@ arrives. An entry is marked as delayed for one of two reasons:
 - It *crossed* one of ours: it sorts above an entry that this node wrote in the same
   conversation before it arrived, so it would seem to have been known by then.
 
-An absence is an outage only if this node waited for one of its entries, or if a server
-crashed, stayed away or kept failing. Each decision is made once and stored. Who went
-together, when and why is taken from the member's record of outages.
+An absence becomes part of a ``DelayPeriod`` only if this node waited for one of its
+entries, or if a server crashed, stayed away or kept failing. Each decision is made once
+and stored. Who went together, when and why comes from the member's record of outages.
 
 The time in an entry is only a claim. It counts if this node has compared clocks with
 the sender. Otherwise, and for crossings, the order keys tell how old an entry is.
@@ -41,13 +41,13 @@ from gossipchat.chat.model.message import (
 from gossipchat.chat.node.machines import chat_of, is_server
 from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.chat.node.services.people.directory import PeopleService
-from gossipchat.chat.storage.reading.outages import (
+from gossipchat.chat.storage.reading.delays import (
     END_OF_TIME,
     Absence,
     AbsenceCause,
     ContactState,
     Run,
-    write_outages,
+    write_delays,
 )
 from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
@@ -89,9 +89,9 @@ MAX_CACHED_MARKS = 4096
 _CAUSES = {Cause.CRASHED: AbsenceCause.CRASH, Cause.STOPPED: AbsenceCause.SHUTDOWN}
 
 
-class OutageLog:
+class DelayTracker:
     """
-    Turn member changes and arriving entries into the stored history of outages.
+    Turn member changes and arriving entries into delay marks and ``DelayPeriod``s.
 
     Attributes:
         wall_ms: The node's wall clock.
@@ -266,6 +266,8 @@ class OutageLog:
 
     def _now(self) -> int:
         """Read the clock, and notice if this node has just started or woken up."""
+        # The driver's ``Stalled`` is no substitute. It follows the input that waited,
+        # and it ignores a step of the wall clock, which would pass for a long wait.
         now_ms = self.wall_ms()
         gap_ms = abs(now_ms - self._run.end_ms)
         has_slept = self._has_heartbeat and gap_ms > NOTICEABLE_DELAY_MS
@@ -569,7 +571,7 @@ class OutageLog:
                 dismissed=list(self.dismissed),
             )
             write = partial(
-                write_outages,
+                write_delays,
                 state=msgspec.msgpack.encode(state),
                 absences=absences.values(),
                 delayed=marks,

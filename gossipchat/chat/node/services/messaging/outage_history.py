@@ -9,16 +9,16 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.wording import format_duration, join_with_and, start_sentence
-from gossipchat.chat.node.services.messaging.outages import DETECTION_MS
+from gossipchat.chat.node.services.messaging.delays import DETECTION_MS
 from gossipchat.chat.node.services.people.server_names import (
     server_names,
     without_key_suffix,
 )
-from gossipchat.chat.storage.reading.outages import (
+from gossipchat.chat.storage.reading.delays import (
     END_OF_TIME,
     Absence,
     AbsenceCause,
-    Outage,
+    DelayPeriod,
 )
 from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.team.person import OWNER, Person
@@ -43,13 +43,13 @@ class ContactChange(Struct, frozen=True, kw_only=True):
     """A moment at which contact with some devices was lost or restored."""
 
     time_ms: int
-    outage: Outage
+    outage: DelayPeriod
     is_restored: bool
     text: str
 
 
 def contact_changes(
-    outages: Iterable[Outage], people: People, subject: str = THIS_DEVICE
+    outages: Iterable[DelayPeriod], people: People, subject: str = THIS_DEVICE
 ) -> list[ContactChange]:
     """
     Return the moments of some outages, in order of time.
@@ -67,7 +67,9 @@ def contact_changes(
     return sorted(changes, key=lambda change: change.time_ms)
 
 
-def describe_length(outage: Outage, absences: Sequence[Absence], until_ms: int) -> str:
+def describe_length(
+    outage: DelayPeriod, absences: Sequence[Absence], until_ms: int
+) -> str:
     """
     Say how long some of an outage's absences lasted, as in "at least 3 minutes".
 
@@ -117,7 +119,7 @@ def nodes_of(person: Person, people: People) -> set[AuthorKey]:
     return set(map(people.devices.node_of, person.devices))
 
 
-def _parts_of(outage: Outage) -> list[Outage]:
+def _parts_of(outage: DelayPeriod) -> list[DelayPeriod]:
     """Split an outage into summaries of the devices that flapped, and episodes."""
     if len(outage.episodes) <= MAX_EPISODES:
         return outage.episodes
@@ -129,7 +131,7 @@ def _parts_of(outage: Outage) -> list[Outage]:
     return [*summaries, *_only(outage, others).episodes]
 
 
-def _cohorts_in(outage: Outage) -> list[Outage]:
+def _cohorts_in(outage: DelayPeriod) -> list[DelayPeriod]:
     """Split an outage by the devices that went and returned together every time."""
     by_device: dict[AuthorKey, list[Absence]] = {}
     for absence in outage.absences:
@@ -153,12 +155,14 @@ def _were_together(first: Sequence[Absence], second: Sequence[Absence]) -> bool:
     )
 
 
-def _only(outage: Outage, devices: set[AuthorKey]) -> Outage:
+def _only(outage: DelayPeriod, devices: set[AuthorKey]) -> DelayPeriod:
     absences = tuple(each for each in outage.absences if each.device in devices)
     return replace(outage, absences=absences)
 
 
-def _losses_in(outage: Outage, people: People, subject: str) -> Iterator[ContactChange]:
+def _losses_in(
+    outage: DelayPeriod, people: People, subject: str
+) -> Iterator[ContactChange]:
     since_ms = outage.since_ms
     groups = _group_by_time(
         outage, outage.absences, lambda absence: max(absence.lost_ms, since_ms)
@@ -182,7 +186,7 @@ def _losses_in(outage: Outage, people: People, subject: str) -> Iterator[Contact
 
 
 def _returns_in(
-    outage: Outage, people: People, subject: str
+    outage: DelayPeriod, people: People, subject: str
 ) -> Iterator[ContactChange]:
     latest = {each.device: each for each in outage.absences}
     returned = [each for each in latest.values() if each.back_ms]
@@ -202,14 +206,14 @@ def _returns_in(
         )
 
 
-def _is_only_a_restart(outage: Outage, absences: Sequence[Absence]) -> bool:
+def _is_only_a_restart(outage: DelayPeriod, absences: Sequence[Absence]) -> bool:
     """Return whether there was no loss of contact to report, so one line says all."""
     is_restart = all(each.cause is AbsenceCause.NEW_RUN for each in absences)
     return is_restart and not outage.is_intermittent
 
 
 def _group_by_time(
-    outage: Outage, absences: Iterable[Absence], time_of: Callable[[Absence], int]
+    outage: DelayPeriod, absences: Iterable[Absence], time_of: Callable[[Absence], int]
 ) -> list[list[Absence]]:
     """Sort some of an outage's absences, and group those that share a line."""
     is_one_line = outage.is_intermittent or outage.was_offline
@@ -222,7 +226,7 @@ def _group_by_time(
     return groups
 
 
-def _start_of(outage: Outage, absences: Sequence[Absence]) -> int:
+def _start_of(outage: DelayPeriod, absences: Sequence[Absence]) -> int:
     """Return the time from which some of an outage's absences are shown."""
     start_ms = min(min(each.lost_ms, each.since_ms) for each in absences)
     return max(start_ms, outage.since_ms)

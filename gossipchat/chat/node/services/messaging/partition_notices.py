@@ -19,6 +19,7 @@ from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.node.services.messaging.access import Access
 from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.delays import DelayTracker
 from gossipchat.chat.node.services.messaging.messages import MessageService
 from gossipchat.chat.node.services.messaging.outage_history import (
     THIS_DEVICE,
@@ -26,21 +27,20 @@ from gossipchat.chat.node.services.messaging.outage_history import (
     name_absent,
     nodes_of,
 )
-from gossipchat.chat.node.services.messaging.outages import OutageLog
 from gossipchat.chat.node.services.messaging.reading import Reading
 from gossipchat.chat.node.services.people.preferences import Preferences
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.rows import Level
-from gossipchat.chat.storage.reading.outages import (
+from gossipchat.chat.storage.reading.delays import (
     END_OF_TIME,
     Absence,
     DelayedCount,
-    Outage,
+    DelayPeriod,
     count_by_sender,
     has_delayed,
     has_unread,
     read_delayed,
-    read_outages,
+    read_periods,
     was_in_use,
 )
 from gossipchat.chat.team.identity.people import People
@@ -136,7 +136,7 @@ class PersonPartitions:
 
     def __init__(
         self,
-        outages: OutageLog,
+        delays: DelayTracker,
         reactor: IReactorTime,
         *,
         people: People,
@@ -146,7 +146,7 @@ class PersonPartitions:
         conversations: ConversationList,
         reading: Reading,
     ) -> None:
-        self._outages = outages
+        self._delays = delays
         self._people = people
         self._messages = messages
         self._access = access
@@ -164,7 +164,7 @@ class PersonPartitions:
         self._access.require_active()
         if not self._subscriptions:
             self._subscriptions = [
-                self._outages.watchers.add(self._schedule),
+                self._delays.watchers.add(self._schedule),
                 self._conversations.watch(self._schedule_if_shown),
             ]
         return self._watchers.add(watcher)
@@ -174,8 +174,8 @@ class PersonPartitions:
         """Return the current notices, oldest first, and report changes to watchers."""
         async with self._lock:
             previous = self._shown
-            since_ms = self._outages.wall_ms() - MAX_SHOWN_MS
-            recent = await self._read_outages(since_ms, END_OF_TIME)
+            since_ms = self._delays.wall_ms() - MAX_SHOWN_MS
+            recent = await self._read_periods(since_ms, END_OF_TIME)
             wrote = [each for each in recent if each.has_messages]
             notices = [await self._notice_of(each) for each in wrote[-MAX_NOTICES:]]
             self._shown = {each.id: each for each in notices if each is not None}
@@ -190,7 +190,7 @@ class PersonPartitions:
     async def dismiss(self, id: int) -> None:
         """Withdraw a notice. Its messages stay unread."""
         self._access.require_active()
-        await self._outages.dismiss(id, self._access.person)
+        await self._delays.dismiss(id, self._access.person)
         await self.refresh()
 
     @deferred
@@ -220,7 +220,7 @@ class PersonPartitions:
         until_ms: int,
         *,
         even_if_quiet: bool = False,
-    ) -> list[Outage]:
+    ) -> list[DelayPeriod]:
         """
         Return the outages in a period that affected any of some conversations.
 
@@ -228,12 +228,14 @@ class PersonPartitions:
         in, and their direct conversations. A larger outage affects every room that was
         in use, or all of them with ``even_if_quiet``.
         """
-        ongoing = {each.outage for each in self._outages.still_silent(until_ms)}
-        outages = await self._read_outages(since_ms, until_ms, ongoing)
+        ongoing = {each.outage for each in self._delays.still_silent(until_ms)}
+        outages = await self._read_periods(since_ms, until_ms, ongoing)
         parts = {each: self._access.part_of(each) for each in conversations}
         lost = {outage.id: self._people_lost_in(outage) for outage in outages}
 
-        def affects(reader: Reader, outage: Outage, conversation: Conversation) -> bool:
+        def affects(
+            reader: Reader, outage: DelayPeriod, conversation: Conversation
+        ) -> bool:
             part = parts[conversation]
             if has_delayed(reader, outage, part):
                 return True
@@ -242,7 +244,7 @@ class PersonPartitions:
                 was_divided = conversation.other(self._access.person) in lost[outage.id]
             return was_divided and (even_if_quiet or was_in_use(reader, outage, part))
 
-        affecting: list[Outage] = await self._messages.read(
+        affecting: list[DelayPeriod] = await self._messages.read(
             lambda reader: [
                 outage
                 for outage in outages
@@ -251,18 +253,18 @@ class PersonPartitions:
         )
         return affecting
 
-    async def _read_outages(
+    async def _read_periods(
         self, since_ms: int, until_ms: int, ongoing: Container[int | None] = ()
-    ) -> list[Outage]:
-        await self._outages.flush()
-        outages: list[Outage] = await self._messages.read(
-            lambda reader: read_outages(reader, since_ms, until_ms, ongoing)
+    ) -> list[DelayPeriod]:
+        await self._delays.flush()
+        outages: list[DelayPeriod] = await self._messages.read(
+            lambda reader: read_periods(reader, since_ms, until_ms, ongoing)
         )
         return outages
 
-    async def _notice_of(self, outage: Outage) -> PartitionNotice | None:
+    async def _notice_of(self, outage: DelayPeriod) -> PartitionNotice | None:
         until_ms = outage.until_ms
-        if not until_ms or (outage.id, self._access.person) in self._outages.dismissed:
+        if not until_ms or (outage.id, self._access.person) in self._delays.dismissed:
             return None
         delayed = await self._count_unmuted(outage)
         counts: Counter[Conversation] = Counter()
@@ -276,7 +278,7 @@ class PersonPartitions:
             state for state in states if state.is_in_sidebar or state.unread_threads
         ]
         is_unread = await self._has_unread(outage, joined)
-        age_ms = self._outages.wall_ms() - until_ms
+        age_ms = self._delays.wall_ms() - until_ms
         if not joined or (age_ms > MIN_SHOWN_MS and not is_unread):
             return None
         writers = [each.sender for each in delayed]
@@ -305,7 +307,7 @@ class PersonPartitions:
             has_unread=is_unread,
         )
 
-    async def _count_unmuted(self, outage: Outage) -> list[DelayedCount]:
+    async def _count_unmuted(self, outage: DelayPeriod) -> list[DelayedCount]:
         readable = self._access.readable()
         ignored = self._ignored_people()
         counts = await self._messages.read(
@@ -316,7 +318,9 @@ class PersonPartitions:
         is_muted = self._conversations.is_muted
         return [each for each in counts if not is_muted(each.conversation)]
 
-    async def _has_unread(self, outage: Outage, states: list[ConversationInfo]) -> bool:
+    async def _has_unread(
+        self, outage: DelayPeriod, states: list[ConversationInfo]
+    ) -> bool:
         for state in states:
             if not (state.unread or state.unread_threads or state.merged_into):
                 continue
@@ -349,7 +353,7 @@ class PersonPartitions:
                 names.append(person.nick)
         return tuple(dict.fromkeys(names))
 
-    def _people_lost_in(self, outage: Outage) -> list[PersonId]:
+    def _people_lost_in(self, outage: DelayPeriod) -> list[PersonId]:
         """Return the other people on the lost devices. Not every device has one."""
         keys = [key for each in outage.absences for key in (each.device, *each.hosted)]
         owners = [

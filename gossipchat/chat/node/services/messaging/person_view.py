@@ -13,11 +13,11 @@ from gossipchat.chat.node.services.messaging.attention import Attention
 from gossipchat.chat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.chat.node.services.messaging.conversation_names import ConversationNames
 from gossipchat.chat.node.services.messaging.conversations import ConversationList
+from gossipchat.chat.node.services.messaging.delays import DelayTracker
 from gossipchat.chat.node.services.messaging.history import PersonHistory
 from gossipchat.chat.node.services.messaging.messages import MessageService
 from gossipchat.chat.node.services.messaging.mutes import PersonMutes
 from gossipchat.chat.node.services.messaging.notifications import PersonNotifications
-from gossipchat.chat.node.services.messaging.outages import OutageLog
 from gossipchat.chat.node.services.messaging.partition_notices import PersonPartitions
 from gossipchat.chat.node.services.messaging.person_files import PersonFiles
 from gossipchat.chat.node.services.messaging.person_rooms import PersonRooms
@@ -43,7 +43,7 @@ class ChatServices(Protocol):
     room_service: RoomService
     message_service: MessageService
     file_service: FileService
-    outages: OutageLog
+    delays: DelayTracker
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """Call a watcher with every chat event of one type."""
@@ -141,7 +141,7 @@ class PersonView:
             conversations=self.conversations,
         )
         self.partitions = PersonPartitions(
-            node.outages,
+            node.delays,
             reactor,
             people=people,
             messages=messages,

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.node.services.messaging.outages import long_gone
-from gossipchat.chat.storage.reading.outages import Absence, AbsenceCause
+from gossipchat.chat.node.services.messaging.delays import long_gone
+from gossipchat.chat.storage.reading.delays import Absence, AbsenceCause
 from gossipchat.cluster.membership.remembered import MAX_DEPARTED
 
 

@@ -125,7 +125,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
 def test_reaction_to_an_id_shared_by_forked_messages_does_not_end_the_stream() -> None:
     node, target = node_with_an_ambiguous_target()
     node.receive_batch(crafted(node, Reaction(target=target, emoji="x"), epoch=51))
-    renderer = MessageRenderer(node.owner, node.people.table, node.outages)
+    renderer = MessageRenderer(node.owner, node.people.table, node.delays)
 
     reaction = node.stored_messages[-1]
     (rendered,) = outcome(maybeDeferred(renderer.render_with_update, reaction))
