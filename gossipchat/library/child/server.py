@@ -33,7 +33,7 @@ from gossipchat.library.local_member import LocalMember
 from gossipchat.library.operations import require_log
 from gossipchat.library.store_operations import LoadedStore
 from gossipchat.library.threads.futures import LockFreeFuture
-from gossipchat.library.threads.member_thread import PrivateReactor
+from gossipchat.library.threads.private_reactor import PrivateReactor
 
 log = Logger()
 

@@ -2,50 +2,31 @@
 Run a member on its own thread, with a reactor that nothing else uses.
 
 A program's event loop or request handlers can then block without making the member
-miss its probes. The reactor is never installed, and leaves signal handlers alone.
-
-This module also handles forks. A child process inherits the member's sockets but not
-its thread. If the child kept those sockets open, a crash of the parent would look like
-a pause, and the parent could not be restarted on the same port.
+miss its probes.
 """
 
-import atexit
-import math
 import os
-import sys
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
-from threading import Event, RLock, Thread, current_thread, local, main_thread
+from threading import Event, RLock, Thread, current_thread, local
 from threading import enumerate as all_threads
 from typing import Any, TypeVar, cast
-from weakref import WeakSet
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import ForkedError, UsageError
-from gossipchat.cluster.member.driver import use_monotonic_clock
 from gossipchat.library.public_errors import STOPPED
-from gossipchat.library.threads.exit_status import is_multiprocessing_worker
+from gossipchat.library.threads.forks_and_exits import registry
 from gossipchat.library.threads.futures import LockFreeFuture
-
-# Unlike epoll, these two keep no state in the kernel that a fork would share. Twisted
-# does not support poll on macOS.
-if sys.platform == "darwin" or sys.platform == "win32":
-    from twisted.internet.selectreactor import SelectReactor as BaseReactor
-else:
-    from twisted.internet.pollreactor import PollReactor as BaseReactor
+from gossipchat.library.threads.private_reactor import PrivateReactor
 
 log = Logger()
 
 T = TypeVar("T")
-
-EXIT_TIMEOUT = 7.5
-"""Maximum seconds beyond its ``grace`` that the program's exit waits for a member."""
 
 PAUSE_TIMEOUT = 2.0
 """Maximum seconds that a fork waits for a member's thread to finish its turn."""
@@ -100,7 +81,7 @@ class MemberThread:
     def start(self) -> None:
         """Start the thread, unless it has already been started or finished."""
         self.check_process()
-        with _registry.lock, self._lock:
+        with registry.lock, self._lock:
             if self._thread is not None or self._is_finishing:
                 return
             self.reactor = PrivateReactor()
@@ -110,9 +91,9 @@ class MemberThread:
             self._thread = thread
             self._pid = os.getpid()
             self._is_running = True
-            _registry.threads.add(self)
-            _registry.watch_worker_exit()
-        if _registry.is_draining:
+            registry.threads.add(self)
+            registry.watch_worker_exit()
+        if registry.is_draining:
             self.drain()
             self.end_waits()
 
@@ -248,7 +229,7 @@ class MemberThread:
 
     # --- On the thread ----------------------------------------------------------------
 
-    def _run(self, reactor: "PrivateReactor") -> None:
+    def _run(self, reactor: PrivateReactor) -> None:
         reactor.fireSystemEvent("startup")
         # A member needs a worker to close its database, and Python 3.12 cannot start
         # one while the program is exiting. The workers inherit the daemon flag.
@@ -265,8 +246,8 @@ class MemberThread:
                 future.set_exception(UsageError(STOPPED))
         self.note_threads()
         reactor.close()
-        with _registry.lock:
-            _registry.threads.discard(self)
+        with registry.lock:
+            registry.threads.discard(self)
 
     def _call(self, future: LockFreeFuture[Any], function: Callable[[], Any]) -> None:
         result: Deferred[Any] = maybeDeferred(function)
@@ -306,26 +287,6 @@ def check_may_block() -> None:
         )
 
 
-def drain_all(*, ends_waits: bool) -> None:
-    """Make every member of this process drain, including those that start later."""
-    _registry.is_draining = True
-    for thread in _registry.running():
-        thread.drain()
-        if ends_waits:
-            thread.end_waits()
-
-
-def longest_grace() -> float:
-    """Return the longest ``grace`` among this process's running members."""
-    return max((thread.grace for thread in _registry.running()), default=0)
-
-
-def leave_before_interrupted_exit() -> None:
-    """If the program is already exiting, make the members leave, and wait for them."""
-    if _registry.is_exiting:
-        _registry.leave_all()
-
-
 def _is_exiting(thread: Thread) -> bool:
     """Return whether a thread runs none of the program's code, and is about to end."""
     if isinstance(thread, CallbackThread) and thread.is_done and thread.is_alive():
@@ -333,61 +294,6 @@ def _is_exiting(thread: Thread) -> bool:
     # Before Python 3.13, ``join`` returns before a thread's native cleanup.
     is_listed = thread in all_threads()
     return not is_listed and os.path.exists(f"/proc/self/task/{thread.native_id}")
-
-
-class PrivateReactor(BaseReactor):
-    """
-    A reactor that its owner runs one turn at a time.
-
-    ``reactor.run`` is unsuitable, because it registers the calling thread as the
-    process's one reactor thread, which would confuse a program that also uses Twisted.
-    """
-
-    def __init__(self) -> None:
-        self._known_sockets: WeakSet[Any] = WeakSet()
-        self._shared_waker: _SharedWaker | None = None
-        super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
-        self._shared_waker = _SharedWaker(self.waker)
-        use_monotonic_clock(self)
-
-    def run_turn(self) -> None:
-        """Run the calls that are due, then wait for I/O or the next timer."""
-        self.runUntilCurrent()
-        timeout = self.timeout()
-        if timeout:
-            # Twisted rounds the timeout for poll down to milliseconds, and would spin
-            # for the remainder.
-            timeout = (math.ceil(timeout * 1000) + 0.5) / 1000
-        self.doIteration(timeout)  # type: ignore[no-untyped-call, unused-ignore]
-
-    def close(self) -> None:
-        """Release the reactor's descriptors and worker threads."""
-        self.fireSystemEvent("shutdown")
-        self._known_sockets.clear()
-        self._shared_waker = None
-
-    def descriptors(self) -> list[int]:
-        """Return the descriptors of all open sockets, including the paused ones."""
-        descriptors = [selectable.fileno() for selectable in self._known_sockets]
-        return [descriptor for descriptor in descriptors if descriptor >= 0]
-
-    def addReader(self, reader: Any) -> None:  # noqa: N802
-        """Start reading from a socket, and remember it for ``descriptors``."""
-        self._known_sockets.add(reader)
-        super().addReader(reader)  # type: ignore[no-untyped-call, unused-ignore]
-
-    def connectTCP(self, *args: Any, **kwargs: Any) -> Any:  # noqa: N802
-        """Open a connection, and remember its socket before it has connected."""
-        connector: Any = super().connectTCP(*args, **kwargs)
-        if connector.transport is not None:
-            self._known_sockets.add(connector.transport)
-        return connector
-
-    def wakeUp(self) -> None:  # noqa: N802
-        """Wake the reactor, unless it is closed. A DNS lookup can outlive it."""
-        waker = self._shared_waker
-        if waker is not None:
-            waker.wake_up()
 
 
 class CallbackThread(Thread):
@@ -405,113 +311,3 @@ class _Submitting(local):
     """Whether the current thread is inside ``MemberThread.submit``."""
 
     is_active = False
-
-
-class _SharedWaker:
-    """
-    Close a reactor's waker once no thread refers to this object.
-
-    A thread must not write to the waker's descriptor after it has been closed and
-    reused. A lock would also prevent that, but it would deadlock if a signal handler
-    waited for the member while the interrupted code held the lock.
-    """
-
-    def __init__(self, waker: Any) -> None:
-        self._waker = waker
-
-    def __del__(self) -> None:
-        self._waker.connectionLost(None)
-
-    def wake_up(self) -> None:
-        self._waker.wakeUp()
-
-
-class _Registry:
-    """This process's running member threads, which its fork and exit hooks act on."""
-
-    def __init__(self) -> None:
-        self.lock = RLock()
-        self.threads: set[MemberThread] = set()
-        self.is_draining = False
-        self._fork_done = Event()
-        self._exit_watcher: Thread | None = None
-        self._is_leaving = False
-
-    @property
-    def is_exiting(self) -> bool:
-        """Whether the exit has reached the last wait in which members can leave."""
-        is_worker = self._exit_watcher is not None
-        return self._is_leaving or (is_worker and not main_thread().is_alive())
-
-    def before_fork(self) -> None:
-        # In the middle of a turn, a thread could have a socket that is not yet known.
-        self.lock.acquire()
-        self._fork_done = Event()
-        for thread in self.threads:
-            thread.pause(self._fork_done)
-
-    def after_fork_in_parent(self) -> None:
-        self._fork_done.set()
-        self.lock.release()
-
-    def after_fork_in_child(self) -> None:
-        inherited = self.threads
-        self.threads = set()
-        self.is_draining = False
-        self._is_leaving = False
-        self.lock = RLock()
-        self._exit_watcher = None
-        for thread in inherited:
-            with suppress(OSError):
-                thread.release_inherited_files()
-
-    def running(self) -> list[MemberThread]:
-        with self.lock:
-            return list(self.threads)
-
-    def leave_all(self) -> None:
-        self._is_leaving = True
-        threads = self.running()
-        for thread in threads:
-            thread.request_leave()
-        for thread in threads:
-            thread.join(thread.grace + EXIT_TIMEOUT)
-
-    def watch_worker_exit(self) -> None:
-        """
-        In a ``multiprocessing`` worker, make the members leave when the worker ends.
-
-        A forked worker skips the ``atexit`` handlers, but it waits for its threads.
-        """
-        if is_multiprocessing_worker() and self._exit_watcher is None:
-            self._exit_watcher = Thread(
-                target=self._leave_after_other_threads,
-                name="gossipchat-exit",
-                daemon=False,
-            )
-            self._exit_watcher.start()
-
-    def _leave_after_other_threads(self) -> None:
-        main_thread().join()
-        while others := self._threads_that_delay_the_exit():
-            others[0].join()
-        self.leave_all()
-
-    def _threads_that_delay_the_exit(self) -> list[Thread]:
-        return [
-            thread
-            for thread in all_threads()
-            if not thread.daemon
-            and thread.is_alive()
-            and thread is not self._exit_watcher
-        ]
-
-
-_registry = _Registry()
-atexit.register(_registry.leave_all)
-if sys.platform != "win32":
-    os.register_at_fork(
-        before=_registry.before_fork,
-        after_in_parent=_registry.after_fork_in_parent,
-        after_in_child=_registry.after_fork_in_child,
-    )
