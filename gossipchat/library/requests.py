@@ -1,4 +1,4 @@
-"""Check the arguments of ``request``, and turn its result into a reply or an error."""
+"""Build the call for a ``request``, and turn its result into a reply or an error."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -6,10 +6,10 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.internet import defer
 
-from gossipchat.base.errors import UsageError, WaitTimeoutError, short_repr
+from gossipchat.base.errors import WaitTimeoutError
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.requests.events import Call, CallResult, selector
-from gossipchat.library.argument_checks import checked_tags
+from gossipchat.library.argument_checks import check_request, checked_tags
 from gossipchat.library.keys.hashing import encode_key
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.public_errors import public_error
@@ -37,17 +37,7 @@ def make_call(
 
     ``public_api`` would take longer than the rest of a request.
     """
-    if not isinstance(name, str):
-        raise _mismatch("name", name, "str")
-    if not isinstance(payload, (bytes, bytearray, memoryview)):
-        raise _mismatch("payload", payload, "bytes")
-    if member is not None and not isinstance(member, str):
-        raise _mismatch("member", member, "a member's name")
-    is_number = isinstance(timeout, float) or type(timeout) is int
-    if not is_number or not abs(timeout) < 1e300:
-        raise _mismatch("timeout", timeout, "a number of seconds")
-    if not isinstance(retry, bool):
-        raise _mismatch("retry", retry, "bool")
+    check_request(name, payload, member, timeout, retry)
     job = current_job.get()
     return Call(
         token=token,
@@ -56,7 +46,7 @@ def make_call(
         timeout=timeout,
         member=member,
         key=None if key is None else encode_key(key),
-        tags=selector(checked_tags("request", tags)),
+        tags=() if tags is None else selector(checked_tags("request", tags)),
         retry=retry,
         callers=() if job is None else job.callers(lifecycle),
     )
@@ -85,9 +75,3 @@ def reply_of(result: CallResult) -> bytes:
     if isinstance(result.value, bytes):
         return result.value
     raise public_error(result.value)
-
-
-def _mismatch(parameter: str, value: object, expected: str) -> UsageError:
-    return UsageError(
-        f"request: {parameter} is {short_repr(value)}, but must be {expected}"
-    )
