@@ -97,6 +97,8 @@ class MemoryUsage(NamedTuple):
     largest: Hashable | None = None
     """The author or host that was last refused for using too much, if any."""
     is_cache: bool = False
+    is_loss_lasting: bool = False
+    """Whether refused data is not fetched again, so that a full table is critical."""
 
     @property
     def is_exhausted(self) -> bool:
@@ -201,6 +203,7 @@ class MemoryCap(Generic[Key]):
     Args:
         name: The name in the status and the metrics, such as ``link_buffers``.
         limit: The maximum total size in bytes.
+        is_loss_lasting: See ``MemoryUsage``.
 
     Attributes:
         used: The total size of the items.
@@ -208,9 +211,10 @@ class MemoryCap(Generic[Key]):
         largest: The author that ``admits_from`` has refused most recently, if any.
     """
 
-    def __init__(self, name: str, limit: int) -> None:
+    def __init__(self, name: str, limit: int, *, is_loss_lasting: bool = False) -> None:
         self.name = name
         self.limit = limit
+        self._is_loss_lasting = is_loss_lasting
         self.used = 0
         self._sizes: dict[Key, int] = {}
         self.overflows = 0
@@ -280,4 +284,5 @@ class MemoryCap(Generic[Key]):
             limit=self.limit,
             overflows=self.overflows,
             largest=self.largest,
+            is_loss_lasting=self._is_loss_lasting,
         )

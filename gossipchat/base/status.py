@@ -6,12 +6,6 @@ from msgspec.structs import replace
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.stability import Provisional, Stable
 from gossipchat.base.types import NodeName, Result
-from gossipchat.base.warnings import (
-    MEMBERS_DEAD,
-    PARTITION,
-    SERVER_UNREACHABLE,
-    WENT_OFFLINE,
-)
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
@@ -93,9 +87,7 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     @property
     def is_outage(self) -> bool:
         """Whether messages may be missing, even if the node counts as healthy."""
-        return self.is_critical or (
-            self.code == WENT_OFFLINE.code and not self.is_quiet
-        )
+        return self.is_critical or (self.code == "went_offline" and not self.is_quiet)
 
     @property
     def detail(self) -> str:
@@ -198,16 +190,3 @@ class NodeStatus(Result, frozen=True, kw_only=True):
         """Return a copy with a list of warnings, and the ``healthy`` that follows."""
         is_healthy = not any(each.is_critical for each in warnings)
         return replace(self, warnings=warnings, healthy=is_healthy)
-
-
-def offline_members(status: NodeStatus) -> list[str]:
-    """Return the dead members, without those that a warning already names."""
-    named = {
-        name for each in status.warnings if _is_absence(each) for name in each.members
-    }
-    return [name for name in status.unreachable if name not in named]
-
-
-def _is_absence(warning: StatusWarning) -> bool:
-    kinds = (PARTITION, SERVER_UNREACHABLE, MEMBERS_DEAD)
-    return any(warning.code == each.code for each in kinds)

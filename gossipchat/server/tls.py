@@ -13,10 +13,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.ssl import CertificateOptions
 
+from gossipchat.api.warnings import CERTIFICATE
 from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.system.text_input import decode_leniently
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.warnings import CERTIFICATE, Problem
+from gossipchat.base.warnings import Problem
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
 from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.server.preauth_limits import APPLICATION_PROTOCOLS

@@ -10,16 +10,15 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.types import Address, relayed_address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
-    DEVICE_ADDED,
     MEMBER_CANNOT_STORE,
     NOT_DELIVERING,
     RESTART_SECONDS,
-    SILENCE_SECONDS,
     Problem,
     WarningKind,
 )
 from gossipchat.chat.node.services.alerts.webhooks import AddWebhook, Destination
 from gossipchat.chat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
+from gossipchat.chat.warnings import DEVICE_ADDED, SILENCE_SECONDS
 from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
 from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
 from gossipchat.cluster.member.monitoring.warning_list import (

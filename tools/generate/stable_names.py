@@ -36,7 +36,7 @@ from gossipchat.base.stability import stable_fields
 from gossipchat.base.status import MemoryStatus, NodeStatus, TeamStatus
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
 from gossipchat.base.usage import DurationHistogram
-from gossipchat.base.warnings import KINDS
+from gossipchat.base.warnings import SEVERITIES
 from gossipchat.cluster.member.config.settings import TABLES, table_config
 from gossipchat.cluster.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
 from gossipchat.cluster.membership.events import Status
@@ -230,7 +230,7 @@ def _configuration_lines() -> Iterator[str]:
 
 def _monitoring_lines() -> Iterator[str]:
     yield "warnings: 1.x may add codes"
-    yield from (f"warning {code}" for code in sorted(KINDS))
+    yield from (f"warning {code}" for code in sorted(SEVERITIES))
     yield from (f"metrics endpoint {path.decode()}" for path in sorted(PATHS))
     for metric in sorted(_sample_metrics().collect(), key=lambda each: each.name):
         suffix = "_total" if metric.type == "counter" else ""

@@ -3,7 +3,10 @@
 import textwrap
 from collections.abc import Iterator
 
-from gossipchat.base.warnings import KINDS, WarningKind
+from gossipchat.api.warnings import all_warning_kinds
+from gossipchat.base.warnings import WarningKind
+
+KINDS = all_warning_kinds()
 
 LINE_WIDTH = 100
 
@@ -60,8 +63,9 @@ def _describe_display(kind: WarningKind) -> Iterator[str]:
             "If it appears three times in five minutes, it stays until the problem has"
             " been gone for a minute."
         )
-    if kind.hidden_by:
-        links = (f"[{each.code}](#{each.code})" for each in kind.hidden_by)
+    causes = [each for each in KINDS.values() if kind in each.hides]
+    if causes:
+        links = (f"[{each.code}](#{each.code})" for each in causes)
         yield f"It is hidden by {', '.join(links)}."
 
 

@@ -28,6 +28,7 @@ from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.chat.team.sync import events
 from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.chat.warnings import DEVICE_REMOVED, ROSTER_UNREADABLE
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.driver import Driver
@@ -192,12 +193,12 @@ class TeamDevice:
 def team_warnings(team: TeamMachine) -> Iterator[Problem]:
     """Warn if this device was removed, or cannot read or save the roster."""
     if team.is_removed:
-        yield warnings.DEVICE_REMOVED.problem(
+        yield DEVICE_REMOVED.problem(
             "it can't send or receive messages, but its history is still available"
         )
     if team.unreadable_signers:
         signer = min(team.unreadable_signers).hex()[:8]
-        yield warnings.ROSTER_UNREADABLE.problem(
+        yield ROSTER_UNREADABLE.problem(
             f"the key {signer} has signed a change to the team that this version of"
             " gossipchat cannot read, so this device may still admit people who were"
             " removed"

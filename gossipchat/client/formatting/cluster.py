@@ -9,13 +9,14 @@ from msgspec.structs import asdict
 
 from gossipchat.api import schema
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.status import CheckStatus, offline_members
+from gossipchat.base.status import CheckStatus
 from gossipchat.base.wording import (
     format_duration,
     format_size,
     list_names,
     pluralize,
 )
+from gossipchat.chat.warnings import offline_members
 from gossipchat.client.formatting.text import escape_controls, format_table, format_time
 
 STATUS_LABELS = {"suspect": "not responding"}

@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from gossipchat.base.warnings import INSTALLATION_CHANGED, Problem
+from gossipchat.api.warnings import INSTALLATION_CHANGED
+from gossipchat.base.warnings import Problem
 
 VERSION_FILE = Path(__file__).parents[2] / "VERSION"
 

@@ -22,6 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
+from gossipchat.api.warnings import PORT_CHANGED, UNENCRYPTED
 from gossipchat.base import warnings
 from gossipchat.base.errors import (
     AddressUnavailableError,
@@ -352,7 +353,7 @@ class MemberService(Service):
                 f" {member.bound.port} instead"
             )
             if plan.is_established:
-                self._add_warning(warnings.PORT_CHANGED.problem(text))
+                self._add_warning(PORT_CHANGED.problem(text))
             else:
                 self._warn_at_startup(text)
         if member.settings.lacks_key:
@@ -361,8 +362,8 @@ class MemberService(Service):
                 " this host's private network can join the cluster, read and write its"
                 " public rooms, and change or delete the values in its key-value store"
             )
-            member.warnings.add(warnings.UNENCRYPTED.problem(text))
-            self._startup_warnings.append(f"{text}. {warnings.UNENCRYPTED.advice}")
+            member.warnings.add(UNENCRYPTED.problem(text))
+            self._startup_warnings.append(f"{text}. {UNENCRYPTED.advice}")
 
     def _warn_if_open_to_local_users(self) -> None:
         trust = self.member.transport.trust

@@ -16,9 +16,9 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
+from gossipchat.api.warnings import PORT_CHANGED
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.people.accounts import SessionKind
 from gossipchat.cluster.member.config.settings import is_loopback

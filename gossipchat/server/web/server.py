@@ -30,9 +30,10 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.api.warnings import PORT_CHANGED, WEB_UI_FAILED
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.cluster.member.async_utils import call_if_overdue, deferred
 from gossipchat.cluster.member.config.settings import is_loopback

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.warnings import KINDS, Audience, WarningKind
+from gossipchat.api.warnings import all_warning_kinds
+from gossipchat.base.warnings import Audience, WarningKind
 from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, close_dialogs
@@ -18,6 +19,8 @@ from testbed.lab.metrics import METRICS, http_request
 from testbed.lab.node import NodeProcess
 from testbed.lab.terminal import PtyProcess, Tmux
 from testbed.team_builder import TeamBuilder
+
+KINDS = all_warning_kinds()
 
 pytestmark = [
     pytest.mark.processes,
@@ -169,7 +172,7 @@ def batches() -> list[set[str]]:
     """Divide all codes into groups within which no warning hides another."""
     groups: list[set[str]] = []
     for code, kind in KINDS.items():
-        hiding = {other.code for other in kind.hidden_by}
+        hiding = {other.code for other in KINDS.values() if kind in other.hides}
         group = next((each for each in groups if not each & hiding), None)
         if group is None:
             groups.append({code})

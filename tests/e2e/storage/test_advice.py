@@ -56,7 +56,7 @@ ADVISERS = {
     "apps/cli/commands/team.py": "move the recovery key",
     "apps/cli/invites.py": "move the recovery key",
     "base/system/database_errors.py": "move a foreign database, or put one back",
-    "base/warnings.py": "move the recovery key",
+    "chat/warnings.py": "move the recovery key",
     "server/daemon/service.py": "delete the keyring to use encrypt_key",
     "server/web/server.py": "delete a damaged certificate",
     "cluster/member/data_dir.py": "replace a damaged keyring",

@@ -9,6 +9,7 @@ import click
 
 from gossipchat import __version__
 from gossipchat.api import schema
+from gossipchat.api.warnings import INSTALLATION_CHANGED
 from gossipchat.apps.cli.completion import complete_members
 from gossipchat.apps.cli.group import CLUSTER, Section, command
 from gossipchat.apps.cli.output import print_line
@@ -17,7 +18,6 @@ from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.system.locks import DATA_DIR_LOCK, wait_until_unlocked
-from gossipchat.base.warnings import INSTALLATION_CHANGED
 from gossipchat.base.wording import list_names
 from gossipchat.client.formatting.cluster import (
     INDIRECT_LABEL,

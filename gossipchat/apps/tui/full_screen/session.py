@@ -9,6 +9,7 @@ from datetime import datetime
 from msgspec.structs import replace
 
 from gossipchat.api import schema
+from gossipchat.api.warnings import UNENCRYPTED
 from gossipchat.apps.tui.drafts import ReplyTarget
 from gossipchat.apps.tui.full_screen.panel import Panel, PanelRow
 from gossipchat.apps.tui.message_rows import Row, pending_rows
@@ -26,15 +27,14 @@ from gossipchat.apps.tui.session import ChatSession
 from gossipchat.apps.tui.timeline import Timeline
 from gossipchat.apps.tui.typists import Typists, describe_typists
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.warnings import (
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.warnings import (
     OFFLINE,
     PARTITION,
     SERVER_UNREACHABLE,
-    UNENCRYPTED,
     WENT_OFFLINE,
 )
-from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.team.person import PersonId
 from gossipchat.client.formatting.cluster import NOT_RESPONDING, format_since
 from gossipchat.client.formatting.messages import format_partition, format_unread_count
 from gossipchat.client.formatting.text import escape_controls

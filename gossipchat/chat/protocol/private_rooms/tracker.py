@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError, StorageError, UsageError
 from gossipchat.base.memory import MIB, LruCache, MemoryCap, MemoryUsage
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.base.warnings import ROSTER_UNREADABLE, Problem
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.room_view import PrivateRoomSummary
@@ -55,6 +55,7 @@ from gossipchat.chat.protocol.private_rooms.room_keys import RoomKeys
 from gossipchat.chat.protocol.private_rooms.room_loader import RoomLoader, Steps
 from gossipchat.chat.room_names import RoomName, new_private_room_name
 from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.warnings import ROSTER_UNREADABLE
 from gossipchat.cluster.effects import Notify
 
 MAX_CACHE_BYTES = 48 * MIB
@@ -112,7 +113,9 @@ class PrivateRooms:
         """The rooms that a local person may read."""
         self._by_id: dict[bytes, PrivateRoomSummary] = {}
         self._by_reader: dict[PersonId, dict[PrivateRoom, int]] = {}
-        self.memory = MemoryCap[AuthorKey]("private_rooms", MAX_SUMMARY_BYTES)
+        self.memory = MemoryCap[AuthorKey](
+            "private_rooms", MAX_SUMMARY_BYTES, is_loss_lasting=True
+        )
         """The size of the summaries, by inviter."""
         self._names = {room.id: room.name for room in stored.room_names}
         """The names that have been given out, including those of unreadable rooms."""

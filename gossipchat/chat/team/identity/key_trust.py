@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import ChangedKeyError, UnknownPersonError
 from gossipchat.base.types import AuthorKey
-from gossipchat.base.warnings import NICK_DISPUTED, Problem
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.team.identity.device_directory import DeviceDirectory
 from gossipchat.chat.team.identity.handles import skeletons
 from gossipchat.chat.team.identity.nick_directory import (
@@ -17,6 +17,7 @@ from gossipchat.chat.team.identity.nick_directory import (
 from gossipchat.chat.team.identity.person_records import PersonRecords
 from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
 from gossipchat.chat.team.person import Person, PersonId, PersonKind
+from gossipchat.chat.warnings import NICK_DISPUTED
 
 MAX_FORMER_HANDLES = 3
 """Number of a person's former handles that are still recognized as theirs."""

@@ -112,6 +112,7 @@ class PersonRecords:
             overflows=self._overflows,
             # Nobody is refused as long as someone can be unloaded.
             is_cache=bool(self._removed),
+            is_loss_lasting=True,
         )
 
     def recall(self, records: Iterable[PersonRecord]) -> None:

@@ -20,7 +20,7 @@ from prometheus_client.core import (
 from gossipchat import __version__
 from gossipchat.base.status import NodeStatus, TeamStatus
 from gossipchat.base.usage import DURATION_BOUNDS, DurationHistogram
-from gossipchat.base.warnings import KINDS
+from gossipchat.base.warnings import SEVERITIES
 
 PREFIX = "gossipchat_"
 
@@ -91,8 +91,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             labels=["code", "severity"],
         )
         counts = Counter(warning.code for warning in self.status.warnings)
-        for code, kind in KINDS.items():
-            family.add_metric([code, kind.severity], counts[code])
+        for code, severity in SEVERITIES.items():
+            family.add_metric([code, severity], counts[code])
         return family
 
     def _count(self, name: str) -> int:

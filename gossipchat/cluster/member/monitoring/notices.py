@@ -28,14 +28,6 @@ from gossipchat.cluster.member.monitoring.warning_list import WarningList
 PAUSE = 1.0
 """Seconds for which a line waits for further changes, because it cannot be extended."""
 
-_ABSENCE_CODES = {
-    warnings.PARTITION.code,
-    warnings.SERVER_UNREACHABLE.code,
-    warnings.WEBHOOK_HOST_UNREACHABLE.code,
-    warnings.MEMBERS_DEAD.code,
-    warnings.WENT_OFFLINE.code,
-}
-
 
 class _Story(Struct, kw_only=True, eq=False):
     """An outage that the reader has been told of."""
@@ -72,12 +64,13 @@ class Notices:
         about_absences = []
         others = []
         for warning in listed:
-            is_absence = warning.code in _ABSENCE_CODES and self._absences_in(warning)
+            kind = self._list.kind_of(warning)
+            is_absence = kind.is_absence and self._absences_in(warning)
             if warning.is_quiet and warning.severity is WarningSeverity.INFO:
                 continue  # This is worth a place in a list, but not an interruption.
             if not is_absence:
                 others.append(warning)
-            elif warning.code != warnings.MEMBERS_DEAD.code:
+            elif kind is not warnings.MEMBERS_DEAD:
                 about_absences.append(warning)
 
         notices = [*self._end_others()]

@@ -1,4 +1,4 @@
-"""The warnings that currently apply to a node. ``base.warnings`` declares them."""
+"""The warnings that currently apply to a node. ``base.warnings`` has their types."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from gossipchat.base import warnings
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.base.warnings import KINDS, Audience, Problem, WarningKind
+from gossipchat.base.warnings import SEVERITIES, Audience, Problem, WarningKind
 from gossipchat.base.wording import list_names
 from gossipchat.cluster.effects import WarningCleared, WarningRaised
 from gossipchat.cluster.member.async_utils import CoalescedCall, Watchers
@@ -230,12 +230,13 @@ class WarningList:
         self._found = {each.key: each for each in problems}
         self._update_sightings(problems)
         lasting = [each for each in problems if self._age(each) >= each.delay]
+        causes = [each for each in lasting if each.kind.hides]
         self._pending = []
         self._latest = []
         for problem in problems:
             if _is_replaced(problem, lasting):
                 continue
-            if _is_explained(problem, lasting):
+            if _is_explained(problem, causes):
                 # A consequence outlasts its cause for a moment, and must not flash up.
                 for failure in problem.failures:
                     self._sightings[failure].is_hidden = True
@@ -285,6 +286,10 @@ class WarningList:
         """Return a reader's warnings like ``list``, without checking the sources."""
         described = [self.describe(problem, reader) for problem in self._latest]
         return tuple(sorted(filter(None, described), key=_rank))
+
+    def kind_of(self, warning: StatusWarning) -> WarningKind:
+        """Return the declaration of one of the ``latest`` warnings."""
+        return self._found[warning.id].kind
 
     def found_since(self, failure: str) -> float | None:
         """Return since when a failure has been found, listed or not, if it still is."""
@@ -425,9 +430,9 @@ def _is_replaced(problem: Problem, others: Iterable[Problem]) -> bool:
 
 def _is_explained(problem: Problem, others: Iterable[Problem]) -> bool:
     return any(
-        other.kind in problem.kind.hidden_by
+        problem.kind in other.kind.hides
         and (None in (other.member, problem.member) or other.member == problem.member)
-        for other in (others if problem.kind.hidden_by else ())
+        for other in others
     )
 
 
@@ -450,6 +455,6 @@ def _write(
 
 
 def _rank(warning: StatusWarning) -> tuple[bool, bool, int, str]:
-    """Sort lost alerts first, and otherwise keep the order of the declarations."""
-    position = list(KINDS).index(warning.code)
+    """Sort lost alerts first, and otherwise keep the order of ``RANKING``."""
+    position = list(SEVERITIES).index(warning.code)
     return not warning.is_critical, not warning.rooms, position, warning.id

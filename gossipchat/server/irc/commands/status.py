@@ -2,8 +2,9 @@
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.status import NodeStatus, offline_members
+from gossipchat.base.status import NodeStatus
 from gossipchat.base.wording import pluralize
+from gossipchat.chat.warnings import offline_members
 from gossipchat.server.irc.client import IrcClient
 from gossipchat.server.irc.output import STATUS_NICK, STATUS_SOURCE
 from gossipchat.server.irc.protocol import Capability, Reply, is_channel

@@ -23,10 +23,11 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from gossipchat.api.warnings import CERTIFICATE
 from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.warnings import CERTIFICATE, Problem
+from gossipchat.base.warnings import Problem
 from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 from gossipchat.cluster.member.net.transport import ThrottledTcpPort
 from gossipchat.cluster.member.running import RunningMember

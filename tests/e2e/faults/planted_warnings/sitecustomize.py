@@ -3,8 +3,11 @@
 import os
 from pathlib import Path
 
-from gossipchat.base.warnings import KINDS, Problem
+from gossipchat.api.warnings import all_warning_kinds
+from gossipchat.base.warnings import Problem
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
+
+KINDS = all_warning_kinds()
 
 _start = WarningList.start
 

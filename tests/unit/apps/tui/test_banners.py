@@ -5,10 +5,12 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from gossipchat.api.warnings import UNENCRYPTED
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.node.machines import TEAM
 from gossipchat.chat.node.services.team.servers import Server
+from gossipchat.chat.warnings import OFFLINE, WENT_OFFLINE
 from gossipchat.cluster.membership.events import Status
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
@@ -77,7 +79,7 @@ def test_no_network_warning_is_shown_when_the_only_colleague_goes_offline() -> N
 def test_open_cluster_has_no_permanent_banner_but_is_listed() -> None:
     ui = ScreenDriver()
 
-    ui.node.warn(warnings.UNENCRYPTED.problem("there is no key"))
+    ui.node.warn(UNENCRYPTED.problem("there is no key"))
     ui.refresh()
 
     assert ui.body == []
@@ -121,7 +123,7 @@ def test_warning_that_gives_way_to_another_is_not_called_resolved() -> None:
     chat.node.warn(no_relay)
     chat.refresh()
 
-    chat.node.warn(no_relay, warnings.OFFLINE.problem("no route", delay=0))
+    chat.node.warn(no_relay, OFFLINE.problem("no route", delay=0))
     (line,) = chat.refresh()
     assert line.startswith("-- Warning: This computer is offline")
 
@@ -247,7 +249,7 @@ def test_colleagues_who_go_together_without_a_server_get_no_banner() -> None:
     report_members(node, Status.ALIVE, **others)
     report_members(node, Status.DEAD, **others)
     node.member.warnings.problems()
-    node.clock.advance(warnings.WENT_OFFLINE.delay)
+    node.clock.advance(WENT_OFFLINE.delay)
 
     ui = ScreenDriver(node, size=(100, 24))
 

@@ -20,7 +20,6 @@ from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import NotPersistedError, UsageError
-from gossipchat.base.warnings import WEBHOOK_REFUSING
 from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
@@ -31,6 +30,7 @@ from gossipchat.chat.node.services.alerts.webhooks import (
     REFUSAL_UNHEALTHY_DURATION,
     REFUSAL_WARNING_DURATION,
 )
+from gossipchat.chat.warnings import WEBHOOK_REFUSING
 from gossipchat.server.http import MAX_HEAD_BYTES
 from gossipchat.server.web.request_bodies import MAX_POST_BYTES
 from testbed.team_builder import TeamBuilder

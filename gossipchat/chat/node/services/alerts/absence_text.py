@@ -7,11 +7,11 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from gossipchat.base import warnings
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names, say_that
+from gossipchat.chat import warnings
 from gossipchat.chat.node.services.alerts.connectivity import Connectivity
 from gossipchat.chat.node.services.alerts.vital_nodes import VitalNodes
 from gossipchat.chat.node.services.team.servers import Servers

@@ -22,9 +22,9 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
+from gossipchat.chat import warnings
 from gossipchat.chat.node.services.alerts.absence_text import (
     AbsenceText,
     Members,

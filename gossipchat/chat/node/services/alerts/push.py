@@ -29,10 +29,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.warnings import Problem
+from gossipchat.chat import warnings
 from gossipchat.chat.data_files import PUSH_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo

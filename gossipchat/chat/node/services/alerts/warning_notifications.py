@@ -7,11 +7,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import ceil
 
-from gossipchat.base.warnings import FLAPPING, LOST, Problem
+from gossipchat.base.warnings import FLAPPING, Problem
 from gossipchat.chat.data_files import NOTIFIED_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.warnings import LOST
 from gossipchat.cluster.member.monitoring.flapping import FLAP_WINDOW, STEADY_SECONDS
 from gossipchat.cluster.member.monitoring.warning_list import (
     CHECK_INTERVAL,

@@ -36,12 +36,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
-from gossipchat.base.warnings import (
-    RESTART_SECONDS,
-    WEBHOOK_REFUSED,
-    WEBHOOK_REFUSING,
-    Problem,
-)
+from gossipchat.base.warnings import RESTART_SECONDS, Problem
 from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
@@ -65,6 +60,7 @@ from gossipchat.chat.team.identity.statements import (
     AnnouncedWebhook,
 )
 from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.warnings import WEBHOOK_REFUSED, WEBHOOK_REFUSING
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.state_files import read_file

@@ -34,6 +34,13 @@ from gossipchat.chat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.chat.node.machines import chat_of, chat_part, files_part
 from gossipchat.chat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.chat.node.services.durable_log.maintenance import StorageMaintenance
+from gossipchat.chat.node.services.durable_log.storage_limits import (
+    file_warnings,
+    limit_warnings,
+    refusal_warnings,
+    removed_author_warnings,
+    retention_warnings,
+)
 from gossipchat.chat.protocol.core.events import AskForReceipts, WriteRequest
 from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.storage.messages.broadcasts import has_messages_after
@@ -43,6 +50,7 @@ from gossipchat.chat.storage.storage import Storage
 from gossipchat.chat.storage.writing.facts import Fact
 from gossipchat.chat.team.identity.handles import validate_handle
 from gossipchat.chat.team.identity.people import People
+from gossipchat.chat.warnings import RELAYS_WITHOUT_CHAT
 from gossipchat.cluster.log.feed import Author
 from gossipchat.cluster.member.async_utils import call_in_worker, deferred, poll_until
 from gossipchat.cluster.member.config.settings import NodeSettings
@@ -50,13 +58,6 @@ from gossipchat.cluster.member.data_dir import (
     KV_FILE_COUNTER,
     SpareMemberFile,
     read_encryption_key,
-)
-from gossipchat.cluster.member.monitoring.limits import (
-    file_warnings,
-    limit_warnings,
-    refusal_warnings,
-    removed_author_warnings,
-    retention_warnings,
 )
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.running import RunningMember
@@ -455,7 +456,7 @@ class ChatStorage:
             member.members.named(name) for name in self._peer.routing.relay_names()
         ]
         if relays and all(relay and KIND_TAG in relay.tags for relay in relays):
-            return [warnings.RELAYS_WITHOUT_CHAT.problem(RELAY_WITHOUT_CHAT_WARNING)]
+            return [RELAYS_WITHOUT_CHAT.problem(RELAY_WITHOUT_CHAT_WARNING)]
         return []
 
     def _refusals(self) -> Iterator[Problem]:

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from gossipchat.base import warnings
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
+from gossipchat.chat import warnings
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.team.roster_text import RosterText
 from gossipchat.chat.team.person import PersonId

@@ -34,6 +34,7 @@ from gossipchat.chat.team.identity.statements import (
     ServerProfile,
 )
 from gossipchat.chat.team.person import PersonId
+from gossipchat.chat.warnings import SERVER_WARNING
 from gossipchat.cluster.member.bootstrap import key_suffix
 from gossipchat.cluster.member.config.options import HostPort, parse_web_url
 from gossipchat.cluster.member.net.addresses import (
@@ -159,7 +160,7 @@ class Servers:
         for server in self.all():
             for text in server.warnings:
                 if text != STORAGE_WARNING:
-                    yield warnings.SERVER_WARNING.problem(
+                    yield SERVER_WARNING.problem(
                         text,
                         summary=f"The server {server.name} needs attention",
                         subject=f"{server.id}/{text}",
@@ -207,7 +208,7 @@ class Servers:
             reports = [
                 _describe_for_admins(each)
                 for each in member.warnings.list()
-                if warnings.KINDS[each.code].is_forwarded
+                if member.warnings.kind_of(each).is_forwarded
             ]
             profile = ServerProfile(
                 address=str(Address(host, member.address.port)),

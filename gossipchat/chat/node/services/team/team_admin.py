@@ -64,6 +64,11 @@ from gossipchat.chat.team.roster.statements import (
 )
 from gossipchat.chat.team.sync.events import AddStatementsRequest
 from gossipchat.chat.team.sync.machine import TeamMachine
+from gossipchat.chat.warnings import (
+    LEAVE_REQUESTED,
+    RECOVERY_KEY_STORED,
+    TEAM_CHANGE_UNDONE,
+)
 from gossipchat.cluster.log.chains import CutoffTip, cutoff_tips
 from gossipchat.cluster.member.async_utils import (
     Unsubscribe,
@@ -238,7 +243,7 @@ class TeamAdmin:
     def warnings(self) -> Iterator[Problem]:
         """Warn of team problems that this node's user should fix."""
         for change in self.void_changes():
-            yield warnings.TEAM_CHANGE_UNDONE.problem(change.text, subject=change.text)
+            yield TEAM_CHANGE_UNDONE.problem(change.text, subject=change.text)
         yield from self._leave_requests()
         if self._team.is_nearly_full:
             yield warnings.NEAR_LIMIT.problem(
@@ -249,7 +254,7 @@ class TeamAdmin:
             )
         path = self.stored_recovery_key()
         if path is not None:
-            yield warnings.RECOVERY_KEY_STORED.problem(
+            yield RECOVERY_KEY_STORED.problem(
                 f"anyone who gets {path} can take over the team"
             )
 
@@ -258,7 +263,7 @@ class TeamAdmin:
         is_owner = table.get(table.owner).role is Role.OWNER
         for person in map(table.get, self.leaving()):
             if is_owner or person.role is Role.MEMBER:
-                yield warnings.LEAVE_REQUESTED.problem(
+                yield LEAVE_REQUESTED.problem(
                     "Review their changes and remove them (`gossipchat team remove"
                     f" {person.nick}`).",
                     summary=f"{person.nick} has asked to leave the team",

@@ -17,6 +17,7 @@ from gossipchat.base.usage import FILES_DISK_MARGIN
 from gossipchat.chat.files.config import FilesConfig
 from gossipchat.chat.files.format import FileEncryptor
 from gossipchat.chat.files.reference import CHUNK_BYTES, FileRef
+from gossipchat.chat.node.services.durable_log.storage_limits import file_warnings
 from gossipchat.chat.storage.files.file_storage import (
     MIN_CHARGE,
     DiskFile,
@@ -24,7 +25,6 @@ from gossipchat.chat.storage.files.file_storage import (
     FileStorage,
     NoRoomError,
 )
-from gossipchat.cluster.member.monitoring.limits import file_warnings
 
 LOCAL, ANNA, BERT, HOSTED = (AuthorKey(bytes([n]) * 32) for n in range(4))
 LOCK = bytes(16)

@@ -168,7 +168,7 @@ def test_clocks_that_disagree_cause_one_warning_with_the_difference(
 
 def test_refused_private_rooms_cause_a_refusal_that_names_their_author() -> None:
     flooder = AuthorKey(b"f" * 32)
-    rules = MemoryCap[AuthorKey]("private_rooms", 2 * MIB)
+    rules = MemoryCap[AuthorKey]("private_rooms", 2 * MIB, is_loss_lasting=True)
     rules.grow(flooder, MIB)
     assert not rules.admits_from(flooder, 1)
     cache = LruCache[int, int]("batch_cache", 2 * MIB)

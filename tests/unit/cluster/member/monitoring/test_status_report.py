@@ -37,7 +37,9 @@ def peer(node: FakeNode) -> Any:
     """Replace the node's state machines with stubs, which report that all is well."""
     peer: Any = node.peer
     peer.machines[CHAT] = MagicMock()
-    peer.machines[CHAT].private_rooms.memory = MemoryCap("private_rooms", limit=100)
+    peer.machines[CHAT].private_rooms.memory = MemoryCap(
+        "private_rooms", limit=100, is_loss_lasting=True
+    )
     peer.membership = MagicMock(dead_names=list)
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)

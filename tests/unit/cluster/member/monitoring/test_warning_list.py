@@ -3,14 +3,15 @@
 import pytest
 from twisted.internet.task import Clock
 
+from gossipchat.api.warnings import all_warning_kinds
 from gossipchat.base import warnings
 from gossipchat.base.warnings import (
-    KINDS,
     Audience,
     Problem,
     WarningKind,
     WarningSeverity,
 )
+from gossipchat.chat.warnings import PARTITION, SERVER_UNREACHABLE
 from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT
 from gossipchat.cluster.member.monitoring.warning_list import (
     CHECK_INTERVAL,
@@ -20,6 +21,8 @@ from gossipchat.cluster.member.monitoring.warning_list import (
     WarningList,
     WarningReader,
 )
+
+KINDS = all_warning_kinds()
 
 
 class Harness(Clock):
@@ -65,10 +68,10 @@ def test_phone_is_never_advised_to_run_a_command() -> None:
 def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:
     harness = Harness()
     harness.advance(3)
-    harness.problems.append(warnings.SERVER_UNREACHABLE.problem("gone"))
+    harness.problems.append(SERVER_UNREACHABLE.problem("gone"))
     assert harness.codes() == []
 
-    harness.wait(warnings.SERVER_UNREACHABLE.delay)
+    harness.wait(SERVER_UNREACHABLE.delay)
 
     (warning,) = harness.warnings.list()
     assert warning.since_ms == 3000
@@ -76,7 +79,7 @@ def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:
 
 def test_consequence_is_hidden_by_its_cause_and_then_gets_time_to_end_too() -> None:
     harness = Harness()
-    harness.problems += [warnings.NO_RELAY.problem(""), warnings.PARTITION.problem("")]
+    harness.problems += [warnings.NO_RELAY.problem(""), PARTITION.problem("")]
     harness.wait(2 * warnings.NO_RELAY.delay)
     assert harness.codes() == ["partition"]
 
@@ -89,12 +92,12 @@ def test_consequence_is_hidden_by_its_cause_and_then_gets_time_to_end_too() -> N
 
 def test_sleep_does_not_count_toward_a_delay_and_does_not_end_a_warning() -> None:
     harness = Harness()
-    harness.problems.append(warnings.SERVER_UNREACHABLE.problem(""))
+    harness.problems.append(SERVER_UNREACHABLE.problem(""))
     harness.wait(2)
 
     harness.advance(3600)
     assert harness.codes() == []
-    harness.wait(warnings.SERVER_UNREACHABLE.delay)
+    harness.wait(SERVER_UNREACHABLE.delay)
     assert harness.codes() == ["server_unreachable"]
 
     harness.advance(3600)
@@ -103,10 +106,10 @@ def test_sleep_does_not_count_toward_a_delay_and_does_not_end_a_warning() -> Non
 
 def test_warning_that_takes_over_a_failure_is_shown_without_a_gap() -> None:
     harness = Harness()
-    harness.problems.append(warnings.PARTITION.problem("", parts=("hub",)))
+    harness.problems.append(PARTITION.problem("", parts=("hub",)))
     harness.wait(60)
 
-    harness.problems[:] = [warnings.SERVER_UNREACHABLE.problem("", parts=("hub",))]
+    harness.problems[:] = [SERVER_UNREACHABLE.problem("", parts=("hub",))]
 
     assert harness.codes() == ["server_unreachable"]
 
