@@ -88,3 +88,23 @@ def test_webhook_whose_removal_is_pending_is_not_warned_about(team: InlineTeam) 
     for node in (anna, cleo):
         assert shown_later(node) == []
         assert not node.api.call("room", room="#lobby").get("archive_warning")
+
+
+@pytest.mark.parametrize(("version", "obeys"), [("1.0.0", False), ("1.1.0", True)])
+def test_removal_on_an_offline_node_is_refused_if_its_release_ignores_orders(
+    team: InlineTeam, version: str, obeys: bool
+) -> None:
+    anna, bert = team["anna"], team["bert"]
+    team.run()
+    team.disconnect("bert")
+    devices = anna.people.table.devices
+    announced = devices.version_of(bert.key)
+    assert announced is not None
+    devices.set_version(replace(announced, version=version))
+    id = next(each.id for each in bert.webhooks.team.all() if each.room)
+
+    if obeys:
+        assert anna.api.call("remove_webhook", webhook=id)["is_pending"]
+    else:
+        error = anna.api.error("remove_webhook", webhook=id)
+        assert "is unreachable, and runs 1.0.0, which cannot be told later" in error

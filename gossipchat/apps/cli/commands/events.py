@@ -11,6 +11,7 @@ from collections import Counter
 import click
 
 from gossipchat.api import schema
+from gossipchat.api.releases import Feature, lacks
 from gossipchat.apps.cli.completion import complete_members
 from gossipchat.apps.cli.group import Section, command
 from gossipchat.apps.cli.output import print_bytes, print_json, print_line
@@ -194,11 +195,11 @@ def request(
         retry=retry,
         callers=_waiting_handlers(),
     )
-    if session.client.hello.gossipchat == "1.0.0":
-        # With --no-chat, that release blames chat for every request that it lacks.
+    version = session.client.hello.gossipchat
+    if lacks(version, Feature.REMOTE_CALLS):
         raise RefusedError(
-            "the node runs gossipchat 1.0.0, which cannot send requests; restart it"
-            " with the installed version of gossipchat"
+            f"the node runs gossipchat {version}, which cannot send requests; restart"
+            " it with the installed version of gossipchat"
         )
     reply = session.client.request(call, timeout=timeout + RESPONSE_TIMEOUT)
     if session.as_json:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from gossipchat.api import schema
+from gossipchat.api.releases import Feature, lacks
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,
@@ -43,9 +44,6 @@ HANDLERS = Handlers()
 
 REPLICATION_TIMEOUT = 10.0
 """Seconds to wait for a server's new bot to become known, and then to join its room."""
-
-RELEASE_WITHOUT_ORDERS = "1.0.0"
-"""The version that removes a webhook only when it is asked directly."""
 
 NOT_AN_ADMIN = "Only admins can list or remove the webhooks of other nodes."
 
@@ -305,9 +303,9 @@ def _pending(host: _Host, info: schema.WebhookInfo) -> schema.WebhookInfo:
 
 def _require_obeys_orders(caller: Caller, host: _Host) -> None:
     announced = caller.node.people.table.devices.version_of(host.key)
-    if announced is not None and announced.version == RELEASE_WITHOUT_ORDERS:
+    if announced is not None and lacks(announced.version, Feature.WEBHOOK_ORDERS):
         raise RefusedError(
-            f"{host.name} is unreachable, and runs {RELEASE_WITHOUT_ORDERS}, which"
+            f"{host.name} is unreachable, and runs {announced.version}, which"
             " cannot be told later; try again when it is online, or remove it from the"
             " team"
         )
