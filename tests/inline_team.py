@@ -133,7 +133,7 @@ class TeamNode(FakeNode):
             received=stored.received,
             learned_floors=stored.learned_floors,
         )
-        chat = self._make_chat(stored, replication)
+        chat = self._make_chat(stored, replication.log)
         if self._nick is None:
             chat.people.local.name_owner("default", is_default=True)
         return LogPeer(replication, chat, self._now_ms)
@@ -247,7 +247,9 @@ class InlineTeam:
     def tips_on(self, name: str) -> dict[AuthorKey, Any]:
         """Return the last entry that a device has in each feed, grouped by author."""
         replication = self[name].peer.replication
-        return {key: replication.cutoff_tips(key) for key in self[name].roster.devices}
+        return {
+            key: replication.log.cutoff_tips(key) for key in self[name].roster.devices
+        }
 
     def announce(self, *names: str) -> None:
         """Deliver the team's latest roster to the named devices."""

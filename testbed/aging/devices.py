@@ -196,7 +196,7 @@ class RunningDevice(InlineNode):
             history=stored.history,
             learned_floors=stored.learned_floors,
         )
-        chat = self._make_chat(stored, replication)
+        chat = self._make_chat(stored, replication.log)
         chat.people.local.name_owner(self.device.nick, is_default=True)
         return _PeerWithoutTransfers(replication, chat, lambda: self.wall_ms)
 
@@ -228,7 +228,7 @@ class Network:
 
     def stop(self, node: RunningDevice) -> None:
         """Shut a node down, and check that it has neither failed nor refused data."""
-        assert node.peer.replication.refusals() == [], node.name
+        assert node.peer.replication.inventory.refusals() == [], node.name
         for link, pair in list(self._links.items()):
             if node in pair:
                 del self._links[link]

@@ -485,7 +485,7 @@ class TeamWithServer(AgingTeam):
         self.counts["hosted devices removed"] += 1
 
     def _cutoffs(self, person: Person) -> TipsByDevice:
-        tips_of = self._relay.peer.replication.cutoff_tips
+        tips_of = self._relay.peer.replication.log.cutoff_tips
         hosted = [self.builder.device(each.device) for each in self._phones_of(person)]
         return {**super()._cutoffs(person), **{key: tips_of(key) for key in hosted}}
 

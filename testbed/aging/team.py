@@ -257,7 +257,9 @@ class AgingTeam:
         """Return how many ordinary or permanent feeds a checked device stores."""
         replication = self._relay.peer.replication
         authors = [proof.device for proof in self.builder.proofs.values()]
-        feeds = (feed for author in authors for feed in replication.feeds_by(author))
+        feeds = (
+            feed for author in authors for feed in replication.log.feeds_by(author)
+        )
         return sum(
             (feed.signed.epoch in PERMANENT_EPOCHS) == permanent for feed in feeds
         )
@@ -340,7 +342,7 @@ class AgingTeam:
         node.learn(self._owners_machine.roster)
         self._network.link(node, self._relay)
         self._network.run(CATCH_UP_SECONDS)
-        behind = node.peer.replication.behind
+        behind = node.peer.replication.log.behind
         self._network.run_until(lambda: not behind(), SETTLE_SECONDS)
 
     def _authors_for(self, person: Person) -> frozenset[AuthorKey] | None:
@@ -715,7 +717,9 @@ class AgingTeam:
 
     def _cutoffs(self, person: Person) -> TipsByDevice:
         replication = self._relay.peer.replication
-        return {each.key: replication.cutoff_tips(each.key) for each in person.devices}
+        return {
+            each.key: replication.log.cutoff_tips(each.key) for each in person.devices
+        }
 
     def _publish(self, statement: RosterStatement) -> None:
         """Add a statement through a real team state machine, which applies limits."""

@@ -10,7 +10,7 @@ from itertools import permutations
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.chat.node.machines import find_team
 from gossipchat.cluster.membership.events import MemberChanged, Status
-from gossipchat.cluster.replication.machine import ETHERNET_MTU
+from gossipchat.cluster.replication.receiving import ETHERNET_MTU
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery_rule import Direction, Facts
 from testbed.simulator.invariants import Guarantee, Violation

@@ -140,7 +140,9 @@ class SimulatedTeam:
     def _tips(self, signer: str) -> TipsByDevice:
         node = self.cluster.nodes[signer]
         replication = node.running_peer.replication
-        return {key: replication.cutoff_tips(key) for key in node.team.roster.devices}
+        return {
+            key: replication.log.cutoff_tips(key) for key in node.team.roster.devices
+        }
 
     def _submit(
         self, signer: str, statement: RosterStatement, action: str, name: str

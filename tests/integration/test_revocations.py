@@ -504,7 +504,7 @@ class RevocationTests(NodeTestCase):
         await wait_for_history(bert.node, 1)
         ours = self.anna.member.peer.replication
         theirs = bert.node.member.peer.replication
-        await wait_until(lambda: theirs.entries == ours.entries)
+        await wait_until(lambda: theirs.inventory.entries == ours.inventory.entries)
         roster = team_of(self.anna.member.peer).roster
         await wait_until(
             lambda: team_of(bert.node.member.peer).roster.label == roster.label
@@ -768,7 +768,11 @@ class AccountRemovalTests(NodeTestCase):
         )
         await wait_until_all_alive(self.service, bert)
         ours = self.service.member.peer.replication
-        await wait_until(lambda: bert.member.peer.replication.entries == ours.entries)
+        await wait_until(
+            lambda: (
+                bert.member.peer.replication.inventory.entries == ours.inventory.entries
+            )
+        )
         await self.service.stopService()
 
         self.data = self.backup

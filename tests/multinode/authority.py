@@ -68,7 +68,7 @@ class Office:
     def tips_of(self, name: str) -> dict[AuthorKey, list[CutoffTip]]:
         """Return the last entries that Boss has received from a device."""
         key = self.team.device(name)
-        return {key: self["boss"].log.cutoff_tips(key)}
+        return {key: self["boss"].replication.log.cutoff_tips(key)}
 
     def set_role(self, name: str, role: TeamRank) -> None:
         self.team.set_role(name, role, tips=self.tips_of(name))

@@ -48,7 +48,7 @@ class Office:
     def tips_of(self, name: str) -> TipsByDevice:
         """Return the last entry that Cat's node has in each of a device's feeds."""
         key = self.team.device(name)
-        return {key: self["cat"].log.cutoff_tips(key)}
+        return {key: self["cat"].replication.log.cutoff_tips(key)}
 
     def remove(
         self,

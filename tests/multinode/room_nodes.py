@@ -158,7 +158,7 @@ class Node:
         resume = state.local_end if continues_feed else None
         self.author = Author(self.signing_key, next(TICKS), resume=resume)
         self.member_list = ManualMemberList(self.key, self.handle)
-        self.log = Replication(
+        self.replication = Replication(
             self.key,
             ReplicationConfig(push_interval=0),
             Random(1),
@@ -174,7 +174,7 @@ class Node:
             self._config,
             state,
             os.urandom,
-            log=self.log,
+            log=self.replication.log,
             encryption_key=encryption_key_for(self.signing_key),
             roster=self.roster,
             person=self._person,
@@ -185,7 +185,9 @@ class Node:
         self.tables.messages.keys = keys
         self.feed(effects.Started())
         if self.roster is not None:
-            self.feed(*self._validity_reports(self.log.handle(effects.Started(), 0)))
+            self.feed(
+                *self._validity_reports(self.replication.handle(effects.Started(), 0))
+            )
 
     def end_hold(self) -> None:
         """Let the time pass for which a restarted node holds back automatic entries."""
@@ -206,7 +208,7 @@ class Node:
         assert self.roster is not None
         change = RosterChanged(roster=team.roster, previous=self.roster)
         self.roster = change.roster
-        self.feed(change, *self.log.handle(change, 0))
+        self.feed(change, *self.replication.handle(change, 0))
 
     def _validity_reports(self, replicated: Iterable[Any]) -> list[Any]:
         return [
@@ -332,7 +334,7 @@ class Node:
             case Load(link, feed, first, last, max_bytes):
                 batches = tuple(self.reader.batches(feed, first, last, max_bytes))
                 item = Loaded(link, feed, first, last, batches)
-        return self.log.handle(item, 0)
+        return self.replication.handle(item, 0)
 
     def receive(self, batches: Iterable[Batch]) -> None:
         """Receive batches from other nodes, one at a time."""

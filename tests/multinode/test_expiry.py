@@ -540,7 +540,7 @@ def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
     readers.resume("position")
     assert readers.read() == "a!b"
     for node in team.nodes.values():
-        assert not node.peer.replication.has_expired_elsewhere(feed.entry(1000))
+        assert not node.peer.replication.log.has_expired_elsewhere(feed.entry(1000))
 
 
 def report(team: InlineTeam, *floors: FeedRanges, by: str, to: str) -> None:
@@ -559,7 +559,7 @@ def forge(team: InlineTeam, feed: FeedId) -> None:
     key = ceiling_at(team["bert"].wall_ms)
     lie = FeedRanges.of(feed, (), 10**9, floor_order_key=key)
     report(team, lie, by="mallory", to="bert")
-    assert team["bert"].peer.replication.has_expired_elsewhere(feed.entry(1000))
+    assert team["bert"].peer.replication.log.has_expired_elsewhere(feed.entry(1000))
 
 
 def invented_feed(team: InlineTeam, epoch: int = 123_456) -> FeedId:
@@ -633,7 +633,7 @@ def test_false_report_ends_with_its_forgers_removal_wherever_it_was_passed_on(
     if restarts:
         team.disconnect("anna")
         team["anna"].restart()
-    assert team["anna"].peer.replication.has_expired_elsewhere(feed.entry(1))
+    assert team["anna"].peer.replication.log.has_expired_elsewhere(feed.entry(1))
 
     team.remove("mallory")
     team.announce("cleo")
@@ -643,7 +643,7 @@ def test_false_report_ends_with_its_forgers_removal_wherever_it_was_passed_on(
 
     assert readers.read() == ""
     for node in team.nodes.values():
-        assert not node.peer.replication.has_expired_elsewhere(feed.entry(1))
+        assert not node.peer.replication.log.has_expired_elsewhere(feed.entry(1))
 
 
 def test_true_report_is_learned_again_after_the_removal_of_its_first_source(

@@ -139,9 +139,9 @@ class Scene:
             tracemalloc.stop()
         replication = self.host.peer.replication
         last = batches[-1]
-        stored = replication.registers_of(last.feed.author)
+        stored = replication.log.registers_of(last.feed.author)
         is_register = last.tip in {each.tip for each in stored}
-        assert is_register or replication.holds(last.feed.entry(last.last))
+        assert is_register or replication.log.holds(last.feed.entry(last.last))
         return Cost(lines=lines, sql_steps=next(steps), peak_bytes=peak_bytes)
 
 
@@ -272,7 +272,7 @@ def run_script(scene: Scene, name: str, repetitions: int) -> list[Batch]:
     database = scene.team["mallory"].database.reader.database
     rows = database.execute("SELECT encoded FROM batches ORDER BY n")
     stored = (Batch.parse(encoded) for (encoded,) in rows)
-    holds = scene.host.peer.replication.holds
+    holds = scene.host.peer.replication.log.holds
     batches = [each for each in stored if not holds(each.feed.entry(each.last))]
     assert kinds <= {entry.kind for batch in batches for entry in batch.entries()}
     return batches
@@ -391,7 +391,7 @@ def test_entries_with_the_highest_numbers_are_stored_and_read() -> None:
             scene.host.clock.advance(CHECK_INTERVAL)
         scene.host.restart()
 
-        holds = scene.host.peer.replication.holds
+        holds = scene.host.peer.replication.log.holds
         assert all(holds(each.feed.entry(each.last)) for each in batches)
         assert result_of(scene.host.view(scene.person).conversations.refresh())
         assert read_broadcasts(scene.host.database.reader, 0).broadcasts

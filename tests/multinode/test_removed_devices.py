@@ -143,7 +143,7 @@ def test_newcomer_fetches_a_removed_devices_long_feed_in_few_round_trips(
 
     erik = admit_newcomer(team, via="anna")
 
-    assert erik.peer.replication.cutoff_tips(writer.feed.author)[0].seq == 1000
+    assert erik.peer.replication.log.cutoff_tips(writer.feed.author)[0].seq == 1000
     assert digest_of(erik) == digest_of(anna)
     assert team.frame_counts[Want] < 10
 
@@ -155,9 +155,9 @@ def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
     heal(team)
     bert = team["bert"]
     bert.restart()
-    log = bert.peer.replication
+    replication = bert.peer.replication
 
-    feeds = log.state.inventory.feeds
+    feeds = replication.inventory.feeds
     stored = {key: feed for key, feed in feeds.items() if key.epoch not in REGISTERS}
     started = Replication(
         bert.key,
@@ -168,7 +168,7 @@ def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
         members=ManualMemberList(bert.key).view,
     )
 
-    (feed,) = log.feeds_by(team["carl"].key)
+    (feed,) = replication.log.feeds_by(team["carl"].key)
     assert started.state.inventory.sendable(feed.id) == feed.ranges
     with closing(database.connect(bert.database.path, mode="ro")) as connection:
         assert read_restricted_devices(connection) == ()
@@ -183,12 +183,12 @@ def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     new_feed = Author(team.builder.identities["carl"], 999)
     remove_carl_unnoticed(team)
     anna = team["anna"]
-    entries = anna.peer.replication.entries
+    entries = anna.peer.replication.inventory.entries
 
     for writer in (continuation, rewrite, new_feed):
         team.inject("anna", *(forge(writer, "forged", anna.wall_ms) for _ in range(5)))
 
-    assert anna.peer.replication.entries == entries
+    assert anna.peer.replication.inventory.entries == entries
     assert anna.texts() == ["hello"]
     assert anna.closed_links == []
 
@@ -211,7 +211,7 @@ def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_remova
     team.connect("anna", "erik")
 
     assert erik.texts() == ["hello"]
-    assert len(erik.peer.replication.feeds_of(rewrite.feed)) == 1
+    assert len(erik.peer.replication.log.feeds_of(rewrite.feed)) == 1
 
 
 @pytest.mark.full
@@ -330,7 +330,7 @@ def test_entries_of_a_newcomer_are_fetched_as_soon_as_their_admission_arrives(
     team.run(0.1)
 
     assert bert.texts() == ["hello", "I am new"]
-    assert bert.peer.replication.registers_of(erik.key)
+    assert bert.peer.replication.log.registers_of(erik.key)
     assert bert.closed_links == []
 
 
@@ -347,7 +347,7 @@ def test_corrupt_batch_in_a_removed_devices_history_is_fetched_again(
     bert.driver.feed(CorruptionFound(thief.feed, Segment.of(batches[1])))
     team.run()
 
-    (feed,) = bert.peer.replication.feeds_of(thief.feed)
+    (feed,) = bert.peer.replication.log.feeds_of(thief.feed)
     assert not feed.corrupt
 
 
@@ -453,7 +453,7 @@ def test_automatic_removal_waits_for_the_earlier_feeds_of_a_person_who_leaves(
     team.run()
     team.inject("dora", forge(Author(carl.author.signing_key, 999), "bye", 1))
     replication = team["dora"].peer.replication
-    newest = [max(replication.cutoff_tips(carl.key))]
+    newest = [max(replication.log.cutoff_tips(carl.key))]
     is_ready = partial(has_whole_logs, replication, [carl.key], newest)
     team["dora"].driver.feed(LinkOpened(999, team["bert"].key, dialed=False))
     earlier = FeedRanges.of(carl.author.feed, ((1, carl.author.next_seq - 1),))
@@ -780,7 +780,7 @@ def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_sta
     team.run()
 
     carl = team.builder.device("carl")
-    assert len(team["bert"].peer.replication.feeds_by(carl)) > 1
+    assert len(team["bert"].peer.replication.log.feeds_by(carl)) > 1
     discarded = chat_of(team["bert"].peer).discarded
     assert discarded.follows_from_roster(carl)
     assert not any(discarded.has_record(*records_in(batch)) for batch in batches)

@@ -212,7 +212,7 @@ class Health:
             proxy=self._proxy_in_use(),
             links=len(linked),
             linked=tuple(sorted(linked)),
-            entries=replication.entries,
+            entries=replication.inventory.entries,
             behind={key.hex(): missing for key, missing in stored.behind.items()},
             backfill=stored.backfill,
             storage=stored.storage,

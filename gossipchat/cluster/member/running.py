@@ -18,10 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from gossipchat.base.errors import (
-    PermanentRefusalError,
-    RefusedError,
-)
+from gossipchat.base.errors import PermanentRefusalError, RefusedError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import CheckStatus
 from gossipchat.base.system.wall_clock import wall_ms
@@ -36,10 +33,7 @@ from gossipchat.cluster.member.async_utils import (
 )
 from gossipchat.cluster.member.bootstrap import make_peer
 from gossipchat.cluster.member.cluster_keys import ClusterKeys
-from gossipchat.cluster.member.config.settings import (
-    NodeSettings,
-    is_in_team,
-)
+from gossipchat.cluster.member.config.settings import NodeSettings, is_in_team
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.health import Health
 from gossipchat.cluster.member.joining import Joining
@@ -50,9 +44,7 @@ from gossipchat.cluster.member.monitoring.log_events import LogOutput
 from gossipchat.cluster.member.monitoring.outage_recorder import OutageRecorder
 from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
-from gossipchat.cluster.member.net.connections import (
-    ClockOffsetMeasured,
-)
+from gossipchat.cluster.member.net.connections import ClockOffsetMeasured
 from gossipchat.cluster.member.net.proxy import Proxy
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.net.transport import Transport

@@ -41,6 +41,14 @@ class CatchUp:
         """Whether this node is about to get further neighbors."""
         return self._overlay.is_linking(self._overlay.own_ring)
 
+    def compared_since(self, since: float) -> set[AuthorKey]:
+        """Return the neighbors that have answered ``CompareLogs`` for a given time."""
+        return {
+            each.peer
+            for each in self._state.neighbors
+            if each.digests.has_answered(since) and not each.is_paused
+        }
+
     def unanswered(self, since: float) -> list[AuthorKey]:
         """Return the neighbors that owe an answer for a time, unless they are down."""
         return [

@@ -17,8 +17,8 @@ accepted into the right branch (``forks``). A comparison can need a disk read, s
 batches wait in one queue per signed feed.
 """
 
-from collections.abc import Sequence
-from itertools import pairwise
+from collections.abc import Iterable, Sequence
+from itertools import chain, pairwise
 
 from msgspec.structs import replace
 
@@ -56,7 +56,9 @@ from gossipchat.cluster.replication.comparison import (
 )
 from gossipchat.cluster.replication.events import Effect, ForkSeen, Link, Load, Loaded
 from gossipchat.cluster.replication.forks import BranchLimitError, ForkedFeed
+from gossipchat.cluster.replication.history import salvaged_history
 from gossipchat.cluster.replication.inventory import EncodedBatch, Inventory
+from gossipchat.cluster.replication.log_view import ReplicatedLog
 from gossipchat.cluster.replication.state import (
     Arrival,
     ComparisonQueue,
@@ -247,6 +249,50 @@ def resume_comparisons(state: ReplicationState, now: float) -> list[Effect]:
                 state.comparisons[signed] = state.comparisons.pop(signed)
             effects += _compare_queued(state, signed, now)
     return effects
+
+
+def salvage(
+    state: ReplicationState, batches: Iterable[bytes], now: float
+) -> list[Effect]:
+    """Accept the batches that were read from a corrupt database."""
+    effects: list[Effect] = []
+    for encoded in batches:
+        try:
+            effects += receive(state, encoded, FROM_DISK, now)
+        except DecodeError:
+            # The remaining batches may still be intact.
+            effects.append(Count("dropped.invalid_batch"))
+    accepted = (each.batches for each in effects if isinstance(each, BatchesArrived))
+    return [*salvaged_history(chain.from_iterable(accepted)), *effects]
+
+
+def coalesce(log: ReplicatedLog, effects: list[Effect]) -> list[Effect]:
+    """
+    Combine counter increments by name, and merge all ``BatchesArrived`` effects.
+
+    Merging lets the batches be written to disk together. The merged effect comes
+    last, after any ``Rename``, and its batches carry their final feed IDs.
+    """
+    if not effects:
+        return effects
+    counts: dict[str, int] = {}
+    batches: list[Batch] = []
+    live: set[bytes] = set()
+    others: list[Effect] = []
+    for effect in effects:
+        if isinstance(effect, Count):
+            counts[effect.name] = counts.get(effect.name, 0) + effect.amount
+        elif isinstance(effect, BatchesArrived):
+            batches += map(log.with_current_feed, effect.batches)
+            live |= effect.live
+        else:
+            others.append(effect)
+
+    merged: list[Effect] = [Count(name, amount) for name, amount in counts.items()]
+    merged += others
+    if batches:
+        merged.append(BatchesArrived(batches=tuple(batches), live=frozenset(live)))
+    return merged
 
 
 # --- Queuing batches for comparison ---------------------------------------------------

@@ -386,6 +386,18 @@ class Inventory:
 
     # --- Refusals ---------------------------------------------------------------------
 
+    @property
+    def feed_limit_used(self) -> float:
+        """The part of ``max_feeds`` that is in use."""
+        return self.index_size / self._config.max_feeds
+
+    @property
+    def own_allowance_used(self) -> float:
+        """The part of a new node's allowance that this node's person would use."""
+        if not self.is_team:
+            return 0.0
+        return self.allowances.fraction_of_initial(self._local_key)
+
     def refusals(self) -> list[RefusedAuthor]:
         """Return the authors whose entries have been refused, and still would be."""
         return [

@@ -689,6 +689,22 @@ class Overlay:
         is_cut_off = all(_is_silent(each, now) for each in self._links_in(ring))
         return is_cut_off or ring.rank < REDIALING_MEMBERS
 
+    def enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
+        """Trim a link's state, and close the largest links if memory is short."""
+        if neighbor.link not in self._state.links:
+            return []
+        # All links share one limit, because an attacker can open many links by
+        # inventing members.
+        share = self._state.config.max_link_ranges // len(self._state.links)
+        neighbor.enforce_limit(max(1, share), self._state.inventory)
+
+        memory = self._state.link_memory
+        memory.charge(neighbor.link, neighbor.footprint)
+        effects: list[Effect] = []
+        for link in memory.evict_largest():
+            effects += self.close(self._state.links[link], "overloaded", now)
+        return effects
+
     def close_stalled_links(self, now: float) -> list[Effect]:
         """Close links that have pending work but have stopped making progress."""
         effects: list[Effect] = []

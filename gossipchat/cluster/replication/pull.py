@@ -31,7 +31,7 @@ from gossipchat.base.containers import batched
 from gossipchat.base.types import MAX_SEQ, FeedId
 from gossipchat.cluster.effects import ExpiredEntries, Gap
 from gossipchat.cluster.log.batch import Batch, footprint_of
-from gossipchat.cluster.log.feed import REGISTERS, Feed
+from gossipchat.cluster.log.feed import REGISTERS, Feed, Segment
 from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.cluster.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.cluster.replication.inventory import MAX_EMPTIED_FEEDS, EncodedBatch
@@ -535,6 +535,49 @@ def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -
                 free_entries -= chosen.size
         if free_entries <= 0:
             return
+
+
+def resume_fetching(state: ReplicationState) -> None:
+    """Request the entries that were refused for a reason that has now ended."""
+    resumed = state.inventory.take_resumed()
+    if not resumed:
+        return
+    for neighbor in state.neighbors:
+        for feed in neighbor.known:
+            if feed.author in resumed:
+                neighbor.offer(feed)
+        # We may have forgotten some of what the neighbor has.
+        neighbor.digests.force_next = True
+
+
+def refetch_corrupt_batch(
+    state: ReplicationState, feed_id: FeedId, segment: Segment
+) -> None:
+    """Mark a stored batch as corrupt, and request another copy."""
+    enclosing = state.inventory[feed_id].segment_at(segment.first)
+    if enclosing is None or enclosing.last < segment.last:
+        # The batch has been deleted or moved since it was checked. If it is still
+        # stored, the next read reports it again.
+        return
+    if any(part.first == segment.first for part in state.inventory[feed_id].corrupt):
+        return  # Several reads were in progress.
+    with state.inventory.removing(feed_id, segment.first, segment.last) as feed:
+        feed.add(corrupt=[segment])
+    lost = span(segment.first, segment.last)
+    for neighbor in state.neighbors:
+        neighbor.outbox.remove(feed_id, lost)
+    # Ask two neighbors now. If neither has the batch, digests will find a copy.
+    for neighbor in state.neighbors[:2]:
+        neighbor.doubt(feed_id, lost)
+
+
+def look_for_dropped_registers(state: ReplicationState) -> None:
+    """Exchange digests if a register that we dropped may be a new member's."""
+    if not state.inventory.lacks_registers:
+        return
+    for neighbor in state.neighbors:
+        neighbor.digests.force_next = True
+        neighbor.digests.tick()
 
 
 def _request_registers(state: ReplicationState, neighbor: Neighbor, now: float) -> None:

@@ -111,14 +111,14 @@ class Wait:
             if set(unanswered) <= set(self._catch_up.fetching_neighbors()):
                 return self._describe_fetching()
             return f"no answer from {self._names(unanswered)}"
-        if not self._replication.compared_since(since):
+        if not self._replication.catch_up.compared_since(since):
             return self._describe_isolation()
         if self._catch_up.is_linking:
             return "this member is still connecting to the others"
         return None
 
     def _fetching_obstacle(self, outstanding: dict[FeedId, Ranges]) -> str | None:
-        if self._replication.refusals():
+        if self._replication.inventory.refusals():
             return "this member is refusing entries, as its status explains"
         self._catch_up.discard_stored(outstanding)
         if not outstanding:
@@ -218,7 +218,7 @@ class Wait:
         if IDENTITY_TAG in member.tags:
             return KIND_TAG not in member.tags
         # The member is known only from an earlier run, which did not save its tags.
-        return bool(self._replication.feeds_by(member.key))
+        return bool(self._replication.log.feeds_by(member.key))
 
     def _names(self, keys: Iterable[AuthorKey]) -> str:
         name_of = self._member.peer.name_of

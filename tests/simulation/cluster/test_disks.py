@@ -159,4 +159,4 @@ def test_messages_deleted_by_retention_are_not_fetched_again(seed: int) -> None:
     for node in trimming_nodes:
         assert deleted[node.name]
         assert set(node.history()) == full_history - deleted[node.name]
-        assert node.running_peer.replication.behind() == {}
+        assert node.running_peer.replication.log.behind() == {}

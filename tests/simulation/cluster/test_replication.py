@@ -7,7 +7,7 @@ import pytest
 from gossipchat.base.types import EntryId
 from gossipchat.cluster.effects import BackfillRequest, LinkLost
 from gossipchat.cluster.replication.config import ReplicationConfig
-from gossipchat.cluster.replication.machine import INVALID_BATCH_REASON
+from gossipchat.cluster.replication.receiving import INVALID_BATCH_REASON
 from gossipchat.cluster.routing.events import Reachable
 from gossipchat.cluster.wire.frames import Batches, FeedRanges, Frame, Have, Lack
 from testbed.simulator.cluster import SimulatedCluster
@@ -136,7 +136,7 @@ def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> N
     joiner = cluster.start("joiner", seeds=["n0"])
     cluster.run(3)
     replication = joiner.running_peer.replication
-    by_size = sorted(replication.gaps(), key=lambda gap: gap.last - gap.first)
+    by_size = sorted(replication.log.gaps(), key=lambda gap: gap.last - gap.first)
     gaps = list({gap.feed: gap for gap in by_size}.values())
     assert len(gaps) == 2
     page = [
@@ -145,10 +145,12 @@ def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> N
 
     joiner.handle(BackfillRequest(tuple(gaps)))
 
-    assert not any(map(replication.holds, page))
+    assert not any(map(replication.log.holds, page))
     cluster.run(2)
-    assert all(map(replication.holds, page))
-    assert replication.gaps(), "the rest of the backfill should still be in progress"
+    assert all(map(replication.log.holds, page))
+    assert replication.log.gaps(), (
+        "the rest of the backfill should still be in progress"
+    )
     assert cluster.run_until(caught_up(cluster, "joiner"), timeout=120)
 
 
@@ -190,7 +192,7 @@ def test_flooding_author_does_not_starve_another_author_on_a_shared_link(
     seconds_per_flush = ReplicationConfig().flush_bytes / bandwidth
     cluster.run(3 * seconds_per_flush)
 
-    assert all(map(cluster.nodes["n3"].running_peer.replication.holds, quiet_ids))
+    assert all(map(cluster.nodes["n3"].running_peer.replication.log.holds, quiet_ids))
     receiver_caught_up = caught_up(cluster, "n3")
     assert not receiver_caught_up()
     assert cluster.run_until(receiver_caught_up, timeout=15)
@@ -224,7 +226,7 @@ def test_batches_that_a_neighbor_advertises_but_withholds_are_fetched_elsewhere(
     replication = cluster.start("joiner", seeds=["liar"]).running_peer.replication
     cluster.run(3)
     assert replication.links() == (liar.key,)
-    assert sum(replication.behind().values()) >= 45
+    assert sum(replication.log.behind().values()) >= 45
 
     cluster.heal()
 

@@ -114,7 +114,7 @@ def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
     assert len({tuple(chat_of(peer).people.all()) for peer in peers}) == 1
     assert len({peer.replication.state.inventory.digest() for peer in peers}) == 1
     for node in cluster.running_nodes:
-        assert len(peers[0].replication.registers_of(node.key)) <= 4
+        assert len(peers[0].replication.log.registers_of(node.key)) <= 4
 
 
 def test_presence_is_replicated_while_all_disks_are_full() -> None:

@@ -304,7 +304,7 @@ class ExportedTimeline:
                 f"{self._subject} could not reach {names} at the time of the export, so"
                 " their latest messages may be missing."
             )
-        if self._node.member.peer.replication.gaps():
+        if self._node.member.peer.replication.log.gaps():
             yield f"{self._subject} was still fetching messages; some may be missing."
 
     def _describe(

@@ -70,7 +70,7 @@ class GappyLog:
         self._node = node
         self._gaps: list[Gap] = []
         member: Any = node.member
-        member.peer.replication.gaps = lambda: self._gaps
+        member.peer.replication.log.gaps = lambda: self._gaps
         member.driver.feed = self.requests.append
 
     def request_page(self, *gaps: Gap) -> list[Any]:

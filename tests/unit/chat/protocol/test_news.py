@@ -490,7 +490,7 @@ def test_history_of_a_forked_feed_is_released_once_it_is_stored() -> None:
     bob.receive_together(*ann.batches(), other)
     bob.advance(2 * WAIT)
 
-    assert len(bob.log.feeds_of(ann.author.feed)) == 3
+    assert len(bob.replication.log.feeds_of(ann.author.feed)) == 3
     assert sorted(payloads(bob)) == list("abc")
 
 

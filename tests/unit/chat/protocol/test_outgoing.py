@@ -98,7 +98,7 @@ def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
 def paced_node() -> Node:
     """Start a node whose batches wait for a push that is 0.1 s away."""
     ann = chat_node(say_rate=0)
-    ann.log.state.pacer = PushPacer(burst=1, interval=0.1)
+    ann.replication.state.pacer = PushPacer(burst=1, interval=0.1)
     ann.feed(say("pushed at once"))
     return ann
 
@@ -113,7 +113,7 @@ def test_sender_that_waits_for_each_acknowledgment_waits_only_for_the_disk() -> 
     for number in range(50):
         assert of_type(RequestCompleted, ann.feed(say("hi", request_id=number)))
 
-    assert ann.log.state.pacer.held[ann.author.feed].size == 50
+    assert ann.replication.state.pacer.held[ann.author.feed].size == 50
 
 
 def test_concurrent_senders_share_a_batch_as_soon_as_all_of_them_are_back() -> None:
@@ -156,7 +156,7 @@ def test_sender_that_fills_a_push_waits_for_it_and_loses_nothing() -> None:
         ann.feed(say("hi", request_id=number))
     assert 50 < len(completed_seqs(ann)) < 70
 
-    ann.feed(*ann.log.handle(effects.TimerFired(TimerKey.PUSH), 0.1))
+    ann.feed(*ann.replication.handle(effects.TimerFired(TimerKey.PUSH), 0.1))
     ann.advance(0.1)
 
     assert list(completed_seqs(ann))[1:] == list(range(200))

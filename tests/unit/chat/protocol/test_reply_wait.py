@@ -34,7 +34,7 @@ def run_until_wait_ends(node: Node, *, is_backfilling: bool = False) -> float:
     """Fire timers until the node stops waiting for parents, and return the time."""
     while node.now < 2 * MAX_REPLY_WAIT:
         if is_backfilling:
-            node.log.state.backfill.last_arrival_at = min(node.timers.values())
+            node.replication.state.backfill.last_arrival_at = min(node.timers.values())
         for request in of_type(events.Reveal, node.fire_next_timer()):
             assert request.ends_reply_wait
             return node.now

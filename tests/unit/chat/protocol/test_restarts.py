@@ -3,7 +3,7 @@
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.cluster.log.feed import Author
 from gossipchat.cluster.replication.events import LinkOpened
-from gossipchat.cluster.replication.machine import COMPARISON_TIME
+from gossipchat.cluster.replication.log_view import COMPARISON_TIME
 from tests.multinode.room_nodes import WALL, Node
 from tests.unit.chat.protocol.builders import BOB, chat_node, key_of, next_batch, say
 
@@ -30,7 +30,7 @@ def test_automatic_entries_wait_five_seconds_for_a_neighbor() -> None:
 
 def test_automatic_entries_are_written_once_a_neighbor_has_compared_logs() -> None:
     node = restarted_node()
-    node.log.handle(LinkOpened(1, peer=key_of(BOB), dialed=True), node.now)
+    node.replication.handle(LinkOpened(1, peer=key_of(BOB), dialed=True), node.now)
     node.advance(COMPARISON_TIME + 0.3)
     assert len(node.batches()) == 2
 

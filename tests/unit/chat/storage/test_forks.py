@@ -319,7 +319,7 @@ def test_fork_at_a_corrupt_batch_shows_each_message_once(
     expected = ["trunk", "left", "left next"] + (["right"] if has_forked else [])
     assert storage.texts() == expected
     assert {message.fork for message in storage.messages()[1:]} == {has_forked}
-    assert replication.core.entries == 2 + len(incoming)
+    assert replication.core.inventory.entries == 2 + len(incoming)
 
 
 def test_same_entries_with_other_batch_boundaries_are_a_fork(

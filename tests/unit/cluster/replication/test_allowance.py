@@ -61,16 +61,18 @@ def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
     node.receive(1, Have((FeedRanges.of(FEED, span(1, 6)),)))
     node.receive_batches(1, next_batch(writer("bert")))
 
-    assert node.core.entries == 3 + 1
+    assert node.core.inventory.entries == 3 + 1
     assert not has_requested(node)
-    assert node.core.refusals() == [RefusedAuthor(FEED.author, RefusalReason.ALLOWANCE)]
+    assert node.core.inventory.refusals() == [
+        RefusedAuthor(FEED.author, RefusalReason.ALLOWANCE)
+    ]
 
     node.handle(UptimeCounted(TEN_YEARS // 10))
 
     assert has_requested(node)
     node.receive_batches(1, *BATCHES[3:])
-    assert node.core.contiguous_end(FEED) == 6
-    assert node.core.refusals() == []
+    assert node.core.log.contiguous_end(FEED) == 6
+    assert node.core.inventory.refusals() == []
 
 
 @pytest.mark.promise("limits")
@@ -79,8 +81,8 @@ def test_there_is_no_allowance_outside_a_team() -> None:
 
     node.receive_singly(1, *BATCHES)
 
-    assert node.core.contiguous_end(FEED) == 6
-    assert node.core.refusals() == []
+    assert node.core.log.contiguous_end(FEED) == 6
+    assert node.core.inventory.refusals() == []
 
 
 def test_sender_outside_a_team_has_no_allowance_to_use_up() -> None:
@@ -95,7 +97,7 @@ def test_sender_outside_a_team_has_no_allowance_to_use_up() -> None:
         members=ManualMemberList(LOCAL_KEY).view,
     )
 
-    assert core.own_allowance_used == 0
+    assert core.inventory.own_allowance_used == 0
 
 
 def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() -> None:
@@ -113,7 +115,7 @@ def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() 
 
     core.handle(UptimeCounted(TEN_YEARS), now=0.0)
 
-    assert core.own_allowance_used == 0.9
+    assert core.inventory.own_allowance_used == 0.9
 
 
 def test_batches_that_could_not_be_written_do_not_use_up_the_allowance() -> None:
@@ -124,7 +126,7 @@ def test_batches_that_could_not_be_written_do_not_use_up_the_allowance() -> None
         node.handle(BatchesNotPersisted((BATCHES[0],)))
     node.receive_batches(1, *BATCHES[:3])
 
-    assert node.core.entries == 3
+    assert node.core.inventory.entries == 3
 
 
 def test_flood_of_feeds_uses_up_only_its_own_authors_allowance() -> None:
@@ -134,8 +136,8 @@ def test_flood_of_feeds_uses_up_only_its_own_authors_allowance() -> None:
 
     node.receive_batches(1, *BATCHES)
 
-    assert len(node.core.feeds_by(TEAM.device("bert"))) == 10
-    assert node.core.contiguous_end(FEED) == 6
+    assert len(node.core.log.feeds_by(TEAM.device("bert"))) == 10
+    assert node.core.log.contiguous_end(FEED) == 6
 
 
 @pytest.mark.promise("limits")
@@ -147,8 +149,10 @@ def test_known_device_keeps_writing_after_invented_identities_fill_max_feeds() -
 
     node.receive_batches(1, *BATCHES[1:])
 
-    assert node.core.entries == 6 + 4
-    assert {reason for _, reason in node.core.refusals()} == {RefusalReason.MAX_FEEDS}
+    assert node.core.inventory.entries == 6 + 4
+    assert {reason for _, reason in node.core.inventory.refusals()} == {
+        RefusalReason.MAX_FEEDS
+    }
 
 
 def test_gaps_count_toward_max_feeds_until_they_are_filled() -> None:
@@ -158,13 +162,15 @@ def test_gaps_count_toward_max_feeds_until_they_are_filled() -> None:
 
     node.receive_batches(1, *batches[::2])
 
-    assert node.core.entries == 3
-    assert node.core.refusals() == [RefusedAuthor(FEED.author, RefusalReason.GAPS)]
+    assert node.core.inventory.entries == 3
+    assert node.core.inventory.refusals() == [
+        RefusedAuthor(FEED.author, RefusalReason.GAPS)
+    ]
 
     node.receive_batches(1, batches[1], batches[3], batches[6])
 
-    assert node.core.entries == 6
-    assert node.core.refusals() == []
+    assert node.core.inventory.entries == 6
+    assert node.core.inventory.refusals() == []
 
 
 def test_new_node_accepts_ten_years_from_a_busy_person_who_began_a_feed_daily() -> None:
@@ -214,13 +220,13 @@ def test_node_that_paused_a_flooder_still_fetches_what_the_removal_keeps() -> No
     team.inject("bert", *flood[15:])
     team.connect("anna", "bert")
     anna, bert = (team[name].peer.replication for name in ("anna", "bert"))
-    assert bert.refusals()
+    assert bert.inventory.refusals()
 
     team.remove("evil")
     team.announce("anna", "bert")
 
-    assert bert.contiguous_end(evil.feed) >= anna.contiguous_end(evil.feed)
-    assert bert.refusals() == []
+    assert bert.log.contiguous_end(evil.feed) >= anna.log.contiguous_end(evil.feed)
+    assert bert.inventory.refusals() == []
 
 
 @pytest.mark.full
@@ -235,15 +241,17 @@ def test_usage_survives_a_restart_and_removing_the_flooder_ends_the_refusal() ->
     flood = [next_batch(evil, size=30_000) for _ in range(30)]
 
     team.inject("anna", *flood)
-    stored = anna.peer.replication.contiguous_end(evil.feed)
+    stored = anna.peer.replication.log.contiguous_end(evil.feed)
     anna.restart()
     team.connect("anna", "bert")
     team.inject("anna", *flood)
     team["bert"].say("during the flood")
     team.run()
 
-    assert 0 < stored == anna.peer.replication.contiguous_end(evil.feed) < len(flood)
-    assert anna.peer.replication.refusals() == [
+    assert (
+        0 < stored == anna.peer.replication.log.contiguous_end(evil.feed) < len(flood)
+    )
+    assert anna.peer.replication.inventory.refusals() == [
         RefusedAuthor(evil.feed.author, RefusalReason.ALLOWANCE)
     ]
     assert anna.texts() == ["during the flood"]
@@ -252,4 +260,4 @@ def test_usage_survives_a_restart_and_removing_the_flooder_ends_the_refusal() ->
     team.announce("anna", "bert")
     team.run()
 
-    assert anna.peer.replication.refusals() == []
+    assert anna.peer.replication.inventory.refusals() == []

@@ -151,7 +151,9 @@ class Node:
         return self.harness.core.state.inventory.digest()
 
     def highest_floor(self) -> int:
-        return max((feed.floor for feed in self.harness.core.feeds_of(FEED)), default=0)
+        return max(
+            (feed.floor for feed in self.harness.core.log.feeds_of(FEED)), default=0
+        )
 
     def check_database(self) -> None:
         """Check that the batches are intact, and that a restart changes nothing."""

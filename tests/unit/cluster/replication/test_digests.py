@@ -103,8 +103,8 @@ def test_digest_exchange_lets_each_side_discover_every_entry_that_it_lacks(
 
     connect(left, right)
 
-    assert left.core.behind() == entries_missing(left_feeds, right_feeds)
-    assert right.core.behind() == entries_missing(right_feeds, left_feeds)
+    assert left.core.log.behind() == entries_missing(left_feeds, right_feeds)
+    assert right.core.log.behind() == entries_missing(right_feeds, left_feeds)
 
 
 @pytest.mark.full
@@ -123,7 +123,7 @@ def test_digest_traffic_depends_on_the_differences_not_the_number_of_feeds(
 
     frames = connect(node, node_with_feeds(their_feeds))
 
-    assert sum(node.core.behind().values()) == differences
+    assert sum(node.core.log.behind().values()) == differences
     assert (
         sum(len(encode_frame(frame)) for frame in frames) < 17_000 + 7000 * differences
     )
@@ -145,7 +145,7 @@ def bytes_to_catch_up(idle_feeds: int) -> int:
 
     frames = connect(returning, current)
 
-    assert sum(returning.core.behind().values()) == len(active)
+    assert sum(returning.core.log.behind().values()) == len(active)
     return sum(len(encode_frame(frame)) for frame in frames)
 
 
@@ -161,7 +161,7 @@ def test_new_node_learns_about_2000_feeds_in_frames_of_a_valid_size() -> None:
 
     frames = connect(new_node, old_node)
 
-    assert new_node.core.behind() == {key(1): 6000}
+    assert new_node.core.log.behind() == {key(1): 6000}
     assert all(encode_frame(frame) for frame in frames)
 
 
@@ -177,7 +177,7 @@ def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
 
     sender.handle(TimerFired(TimerKey.DIGEST))
     exchange(sender, receiver)
-    assert sum(receiver.core.behind().values()) == 2
+    assert sum(receiver.core.log.behind().values()) == 2
 
     # The nodes still differ, but nothing changes, so they soon stop comparing.
     for _ in range(MISMATCH_RETRIES + 1):
@@ -237,7 +237,7 @@ def test_comparison_is_answered_only_after_every_difference_is_known(
     asker.open_link(1)
     other.open_link(1)
     asker.handle(CompareLogs(since=0.0))
-    assert not asker.core.compared_since(0.0)
+    assert not asker.core.catch_up.compared_since(0.0)
 
     sender, receiver = asker, other
     for _ in range(100):
@@ -247,9 +247,9 @@ def test_comparison_is_answered_only_after_every_difference_is_known(
         for frame in frames:
             receiver.receive(1, frame)
         sender, receiver = receiver, sender
-        if asker.core.compared_since(0.0):
+        if asker.core.catch_up.compared_since(0.0):
             break
 
-    assert asker.core.compared_since(0.0)
-    assert sum(asker.core.behind().values()) == feed_count
-    assert not asker.core.compared_since(3600.0)
+    assert asker.core.catch_up.compared_since(0.0)
+    assert sum(asker.core.log.behind().values()) == feed_count
+    assert not asker.core.catch_up.compared_since(3600.0)

@@ -105,7 +105,7 @@ def test_learned_floor_does_not_end_the_wait_for_an_interrupted_offer() -> None:
     node.handle(LinkEnded(2, reason=None))
 
     def last_expired(seconds: float) -> int:
-        expired = node.core.expired_elsewhere(FEED, node.now + seconds)
+        expired = node.core.log.expired_elsewhere(FEED, node.now + seconds)
         assert expired is not None
         return expired.last
 
@@ -120,7 +120,7 @@ def test_floor_that_is_learned_after_an_interrupted_offer_ends_the_wait() -> Non
 
     node.receive(2, Lack((floor(9),)))
 
-    expired = node.core.expired_elsewhere(FEED, node.now)
+    expired = node.core.log.expired_elsewhere(FEED, node.now)
     assert expired is not None
     assert (expired.last, expired.source) == (9, key(2))
 

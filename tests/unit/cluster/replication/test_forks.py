@@ -103,7 +103,9 @@ def read(node: ReplicationHarness, load: Load) -> Loaded:
 
 
 def layout(node: ReplicationHarness) -> dict[FeedId, tuple[tuple[int, int], ...]]:
-    return {feed.id: feed.ranges for feed in node.core.feeds_of(FEED) if feed.ranges}
+    return {
+        feed.id: feed.ranges for feed in node.core.log.feeds_of(FEED) if feed.ranges
+    }
 
 
 def take_wants(node: ReplicationHarness) -> list[Want]:
@@ -379,8 +381,8 @@ def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -
     node.receive(1, Batches(encoded, branch=RIGHT_ID.epoch))
     node.receive(1, Have((item,)))
 
-    assert node.core.entries == 6
-    assert node.core.behind() == {}
+    assert node.core.inventory.entries == 6
+    assert node.core.log.behind() == {}
     assert take_wants_after_timeout(node) == []
 
 
@@ -407,7 +409,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
         node.drain(2)
 
     limit = 1 + MAX_BRANCHES
-    assert len(node.core.feeds_of(FEED)) <= limit
+    assert len(node.core.log.feeds_of(FEED)) <= limit
     assert len(node.effects_of(Rename)) <= 2 * limit
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
@@ -446,7 +448,7 @@ def test_provisional_branch_does_not_replace_a_feed_that_already_has_its_id() ->
     assert deliver(node, right(8, 8)) == right(8, 8)
 
     assert node.core.state.inventory[taken].ranges == ((1, 1),)
-    assert node.core.entries == 10
+    assert node.core.inventory.entries == 10
 
 
 @pytest.mark.full
@@ -506,7 +508,7 @@ def test_fetching_older_entries_of_a_long_branch_does_not_change_its_id_each_tim
 
     moves = node.effects_of(Rename)
     assert sum(move.part.last - move.part.first + 1 for move in moves) < 100
-    assert node.core.entries == 399
+    assert node.core.inventory.entries == 399
 
 
 @pytest.mark.parametrize("feed", [FEED, LEFT_ID, RIGHT_ID])
@@ -516,7 +518,7 @@ def test_queries_cover_the_whole_feed_whichever_of_its_ids_they_get(
     node = ReplicationHarness(1)
     deliver(node, left(1, 6), right(4, 5))
     node.receive(1, Have((FeedRanges.of(LEFT_ID, ((4, 8),), signed=FEED.epoch),)))
-    log = node.core
+    log = node.core.log
 
     assert {each.id for each in log.feeds_of(feed)} == {FEED, LEFT_ID, RIGHT_ID}
     assert log.persisted(feed) == span(1, 6)

@@ -10,7 +10,7 @@ from gossipchat.cluster.replication.health import CHECK_INTERVAL, WARNING_DELAY
 from gossipchat.cluster.replication.health.answering import EXPIRY_DELAY
 from gossipchat.cluster.replication.health.monitor import CHECKS_PER_ROUND
 from gossipchat.cluster.replication.health.timing import MAX_SILENCE
-from gossipchat.cluster.replication.machine import ETHERNET_MTU
+from gossipchat.cluster.replication.receiving import ETHERNET_MTU
 from gossipchat.cluster.wire.datagrams import (
     MAX_OFFERED_RANGES,
     DatagramMessage,

@@ -193,9 +193,9 @@ class HostileNetwork(RuleBasedStateMachine):
     @invariant()
     def queries_return_plausible_values(self) -> None:
         core = self.node.core
-        assert all(count > 0 for count in core.behind().values())
+        assert all(count > 0 for count in core.log.behind().values())
         assert len(core.links()) <= PEER_COUNT
-        assert 0 <= core.entries <= sum(batch.count for batch in ALL_BATCHES)
+        assert 0 <= core.inventory.entries <= sum(batch.count for batch in ALL_BATCHES)
 
 
 def finish_read(load: Load, succeeds: bool) -> Event:

@@ -75,7 +75,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
         feeds.setdefault(batch.feed, Feed(batch.feed)).add(Segment.of(batch))
     restarted_node = ReplicationHarness(feeds=feeds.values())
     assert digest(node) == digest(restarted_node)
-    assert node.core.entries == persisted_count
+    assert node.core.inventory.entries == persisted_count
     assert (digest(node) == digest_of_all) == (persisted_count == len(batches))
 
 
@@ -98,11 +98,11 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
 
     node.receive_singly(1, *batches)
 
-    assert node.core.entries == len(batches) - 3
+    assert node.core.inventory.entries == len(batches) - 3
     assert node.effects.count(Count(f"dropped.{reason}")) == 3
-    assert bool(node.core.refusals()) == (reason != "busy")
+    assert bool(node.core.inventory.refusals()) == (reason != "busy")
     # Only batches that were dropped because of a busy disk are requested at once.
-    assert bool(node.core.behind()) == (reason == "busy")
+    assert bool(node.core.log.behind()) == (reason == "busy")
 
 
 def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
@@ -121,9 +121,9 @@ def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
     node.receive(1, have(1, 5))
     node.receive_batches(1, *BATCHES[:3])
     assert node.drain_all() == []
-    assert node.core.entries == 2
-    assert node.core.behind() == {}
-    assert node.core.holds(EntryId(FEED.author, FEED.epoch, seq=1))
+    assert node.core.inventory.entries == 2
+    assert node.core.log.behind() == {}
+    assert node.core.log.holds(EntryId(FEED.author, FEED.epoch, seq=1))
 
     node.receive(1, want(1, 5))
     responses = [frame for _link, frame in node.drain_all()]
@@ -182,7 +182,7 @@ def test_branch_ids_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -
         node.receive_batches(1, *data.draw(st.permutations(batches)))
 
     for branch in branches:
-        feeds = {node.core.with_current_feed(batch).feed for batch in branch}
+        feeds = {node.core.log.with_current_feed(batch).feed for batch in branch}
         assert feeds == {branch_id(branch[0])}
     assert node.core.state.inventory[FEED].ranges.prefix == len(trunk)
     assert digest(node) == digest(node_with(batches))
@@ -205,7 +205,7 @@ def test_batch_that_overlaps_uncached_entries_is_compared_with_the_copy_on_disk(
     rename = Rename(FEED, branch_id(stored), moved, first_hash=stored.tip)
     assert node.effects_of(Rename) == ([rename] if is_fork else [])
     assert node.effects_of(Notify) == ([Notify(ForkSeen(FEED, 3))] if is_fork else [])
-    assert node.core.entries == (10 if is_fork else 8)
+    assert node.core.inventory.entries == (10 if is_fork else 8)
 
 
 def test_fork_that_starts_before_the_stored_entries_is_reported_once() -> None:
@@ -214,7 +214,7 @@ def test_fork_that_starts_before_the_stored_entries_is_reported_once() -> None:
     node = node_with([BATCHES[2], BATCHES[4], conflicting, conflicting])
 
     assert node.effects_of(Notify) == [Notify(ForkSeen(FEED, seq=6))]
-    assert node.core.entries == 8
+    assert node.core.inventory.entries == 8
 
 
 def test_last_entry_is_requested_if_a_neighbor_has_a_different_hash_for_it() -> None:
@@ -235,7 +235,7 @@ def test_feed_with_too_many_branches_gets_no_new_ones_but_everything_else_flows(
     node = ReplicationHarness(1, 2)
     node.receive_batches(1, *(first for first, _second in branches))
     node.drain_all()
-    assert node.core.entries == 2 * MAX_BRANCHES
+    assert node.core.inventory.entries == 2 * MAX_BRANCHES
 
     later = [branches[0][1], next_batch(author(1, epoch=2))]
     node.receive_batches(1, *later)
@@ -255,7 +255,7 @@ def test_device_that_forks_in_each_of_its_feeds_loses_nothing() -> None:
 
     node = node_with(batches)
 
-    assert node.core.entries == len(batches)
+    assert node.core.inventory.entries == len(batches)
 
 
 def test_newest_entries_of_a_feed_with_a_weekly_gap_for_ten_years_are_replicated() -> (
@@ -273,7 +273,7 @@ def test_newest_entries_of_a_feed_with_a_weekly_gap_for_ten_years_are_replicated
     for frame in sender.frames_sent(2):
         receiver.receive(1, frame)
 
-    assert receiver.core.gaps() == [Gap(FEED, first=newest.first, last=newest.last)]
+    assert receiver.core.log.gaps() == [Gap(FEED, first=newest.first, last=newest.last)]
 
 
 def test_branch_limit_applies_when_each_fork_starts_earlier_than_the_last() -> None:
@@ -288,7 +288,7 @@ def test_branch_limit_applies_when_each_fork_starts_earlier_than_the_last() -> N
 
     node.receive_batches(1, *conflicting)
 
-    _original, *branches = node.core.feeds_of(FEED)
+    _original, *branches = node.core.log.feeds_of(FEED)
     assert len(branches) == MAX_BRANCHES
 
 
@@ -324,7 +324,7 @@ def test_batch_that_retention_deleted_from_its_branch_is_dropped_as_a_duplicate(
     )
 
     assert Count("batches.duplicate") in node.receive_batches(1, ours)
-    assert node.core.entries == 2
+    assert node.core.inventory.entries == 2
 
 
 def test_forked_feed_is_listed_as_changed_until_its_last_branch_has_expired() -> None:
@@ -377,22 +377,22 @@ def test_node_keeps_its_feed_when_a_neighbor_repairs_one_of_its_own_batches() ->
     )
     core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)
     core.handle(events.CorruptionFound(FEED, Segment.of(batch)), now=0.0)
-    assert core.entries == 0
+    assert core.inventory.entries == 0
 
     core.handle(events.FrameReceived(1, batches_frame(batch)), now=0.0)
 
-    assert core.entries == 1
+    assert core.inventory.entries == 1
     assert (writer.feed, writer.next_seq) == (FEED, 2)
 
 
 def test_feed_counts_as_caught_up_only_while_no_neighbor_offers_more_of_it() -> None:
     node = ReplicationHarness()
-    assert not node.core.is_caught_up(FEED, node.now + 60)
+    assert not node.core.log.is_caught_up(FEED, node.now + 60)
 
     node = ReplicationHarness(1)
-    assert node.core.is_caught_up(FEED, node.now + 60)
+    assert node.core.log.is_caught_up(FEED, node.now + 60)
     node.receive(1, have(1, 1))
-    assert not node.core.is_caught_up(FEED, node.now + 60)
+    assert not node.core.log.is_caught_up(FEED, node.now + 60)
 
 
 @pytest.mark.full
@@ -410,4 +410,4 @@ def test_new_node_fetches_every_range_of_a_feed_that_has_hundreds_of_gaps() -> N
             for _, frame in receiver.drain_all():
                 sender.receive(2, frame)
 
-    assert receiver.core.entries == len(stored)
+    assert receiver.core.inventory.entries == len(stored)

@@ -170,7 +170,7 @@ def test_batch_that_could_not_be_persisted_is_forgotten_until_it_is_resent() -> 
     node.handle(BatchesNotPersisted((BATCHES[0],)))
     node.receive(1, want(1, 1))
 
-    assert node.core.entries == 0
+    assert node.core.inventory.entries == 0
     assert node.frames_sent(1) == [lack(1, 1)]
     assert arrived_live(BATCHES[0]) in node.receive_batches(1, BATCHES[0])
 

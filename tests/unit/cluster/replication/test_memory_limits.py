@@ -227,8 +227,8 @@ def test_message_gets_through_while_a_flood_waits_for_the_disk() -> None:
     message = next_batch(author(1))
     node.receive_batches(1, message)
 
-    assert node.core.contiguous_end(flood[0].feed) < flood[-1].last
-    assert node.core.contiguous_end(message.feed) == 1
+    assert node.core.log.contiguous_end(flood[0].feed) < flood[-1].last
+    assert node.core.log.contiguous_end(message.feed) == 1
 
 
 def test_replication_state_stays_bounded_when_many_members_join_and_die() -> None:

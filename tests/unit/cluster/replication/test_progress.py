@@ -18,8 +18,10 @@ LIAR = 2
 
 
 def progress_of(node: ReplicationHarness) -> tuple[int, ...] | None:
-    remaining = node.core.backfill_remaining(node.core.offered_feeds(), node.now)
-    progress = node.core.backfill_progress(remaining)
+    remaining = node.core.log.backfill_remaining(
+        node.core.log.offered_feeds(), node.now
+    )
+    progress = node.core.log.backfill_progress(remaining)
     return None if progress is None else astuple(progress)
 
 
@@ -60,7 +62,7 @@ def test_backfill_progress_ignores_entries_offered_by_a_peer_that_delivers_none(
     node.receive(LIAR, have(1, 10**9))
     deliver(node, LIAR, 99, 100)  # Replaying a batch does not earn any trust.
 
-    assert sum(node.core.behind().values()) == 10**9 - 70
+    assert sum(node.core.log.behind().values()) == 10**9 - 70
     assert progress_of(node) == (70, 930, 7)
 
 

@@ -64,7 +64,7 @@ def test_missing_range_is_requested_from_one_neighbor_at_a_time() -> None:
     node = node_with_offers(10)
     node.receive(2, have(1, 15))
     assert take_wants(node) == [(1, want(1, 10)), (2, want(11, 15))]
-    assert node.core.behind() == {FEED.author: 15}
+    assert node.core.log.behind() == {FEED.author: 15}
 
     node.handle(LinkEnded(1, reason=None))
     node.receive_batches(2, BATCHES[1])
@@ -103,12 +103,12 @@ def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() ->
     node = node_with_offers(100, page_entries=5)
     node.receive_batches(1, BATCHES[-1])
     node.drain_all()
-    assert node.core.gaps() == [Gap(FEED, first=1, last=90)]
+    assert node.core.log.gaps() == [Gap(FEED, first=1, last=90)]
 
-    node.handle(BackfillRequest(tuple(node.core.gaps())))
+    node.handle(BackfillRequest(tuple(node.core.log.gaps())))
     assert take_wants(node) == [(1, want(86, 90, urgent=True))]
 
-    node.handle(BackfillRequest(tuple(node.core.gaps())))
+    node.handle(BackfillRequest(tuple(node.core.log.gaps())))
     assert take_wants(node) == []
 
 
@@ -123,7 +123,7 @@ def test_waiting_user_gets_the_newest_gaps_urgently_but_not_all_of_them() -> Non
     node.receive(1, Have(tuple(offers)))
     node.drain_all()
 
-    node.handle(BackfillRequest(tuple(node.core.gaps())))
+    node.handle(BackfillRequest(tuple(node.core.log.gaps())))
 
     ((_link, urgent),) = take_wants(node)
     feeds = [item.feed for item in urgent.feeds]

@@ -97,7 +97,7 @@ def test_pushes_of_other_nodes_lengthen_the_interval_once_per_frame() -> None:
 
     publish(node, *BATCHES)
 
-    assert node.core.time_until_push(node.now) == pytest.approx(1.1 * INTERVAL)
+    assert node.core.log.time_until_push(node.now) == pytest.approx(1.1 * INTERVAL)
 
 
 @pytest.mark.full

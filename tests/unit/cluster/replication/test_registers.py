@@ -46,10 +46,10 @@ def test_latest_presence_value_wins_regardless_of_arrival_order(
 
     node.receive_batches(1, *values)
 
-    assert node.core.registers_of(FEED.author) == [latest]
+    assert node.core.log.registers_of(FEED.author) == [latest]
     assert node.effects_of(RegisterChanged)[-1].batch == latest
     assert node.effects_of(BatchesArrived) == []
-    assert node.core.entries == 0
+    assert node.core.inventory.entries == 0
 
     node.receive(1, want(2, 2, feed=FEED))
     assert node.frames_sent(1) == [batches_frame(latest)]
@@ -62,8 +62,8 @@ def test_presence_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
     for link in (1, 2):
         node.receive(link, have(1, 90, feed=FEED))
     assert node.drain_all() == [(1, want(90, 90, urgent=True, feed=FEED))]
-    assert node.core.behind() == {}
-    assert node.core.gaps() == []
+    assert node.core.log.behind() == {}
+    assert node.core.log.gaps() == []
 
     # A neighbor that does not respond may have evicted the register, so the node tries
     # the other one and then gives up.
@@ -92,7 +92,7 @@ def test_only_members_can_cause_presence_data_to_be_evicted() -> None:
     assert is_accepted(register_value(stranger, first=9, entries=2))
 
     assert is_accepted(register_value(member, first=2))
-    assert node.core.registers_of(author(stranger).feed.author) == []
+    assert node.core.log.registers_of(author(stranger).feed.author) == []
 
 
 def test_member_appears_online_after_another_has_flooded_its_registers() -> None:
@@ -155,7 +155,9 @@ def test_presence_notifications_match_the_stored_values_within_the_size_limit(
         node.receive_batches(1, value)
 
     latest = {change.feed: change.batch for change in node.effects_of(RegisterChanged)}
-    stored = {value for feed in latest for value in node.core.registers_of(feed.author)}
+    stored = {
+        value for feed in latest for value in node.core.log.registers_of(feed.author)
+    }
     assert stored == set(latest.values()) - {None}
     assert sum(value.count for value in stored) <= 6
 

@@ -33,11 +33,11 @@ def test_removed_devices_batch_is_refused_only_while_the_disk_is_behind() -> Non
     node.receive_batches(1, LAST_VALID)
 
     assert Count("dropped.busy") in node.receive_batches(1, FIRST)
-    assert node.core.entries == 1
+    assert node.core.inventory.entries == 1
 
     node.handle(BatchesPersisted((LAST_VALID,)))
     node.receive_batches(1, FIRST)
-    assert node.core.entries == 2
+    assert node.core.inventory.entries == 2
 
 
 def test_removed_devices_batch_is_refused_at_the_limit_on_feeds() -> None:

@@ -206,7 +206,7 @@ class ChatStorage:
             settings.config_for("chat"),
             stored,
             random_bytes=os.urandom,
-            log=replication,
+            log=replication.log,
             members=members,
             encryption_key=read_encryption_key(settings.data_dir),
             roster=roster,
@@ -351,8 +351,8 @@ class ChatStorage:
                 is_limit_too_low=self.database.trimmer.is_limit_too_low
             ),
             *limit_warnings(
-                feed_limit_used=replication.feed_limit_used,
-                own_allowance_used=replication.own_allowance_used,
+                feed_limit_used=replication.inventory.feed_limit_used,
+                own_allowance_used=replication.inventory.own_allowance_used,
                 room_limit_used=rooms.used / rooms.limit,
             ),
             *removed_author_warnings(removed, self._name_author),
@@ -393,7 +393,7 @@ class ChatStorage:
 
     async def _salvage(self, maintenance: StorageMaintenance, path: Path) -> None:
         """Recover a damaged database, starting with what may have no other copy."""
-        holds = self._peer.replication.holds
+        holds = self._peer.replication.log.holds
         copies = chat_of(self._peer).receipts.copies
         await maintenance.salvage_urgent(path, holds, copies.needs_receipt)
         self.is_salvaging_unconfirmed = False
@@ -428,18 +428,18 @@ class ChatStorage:
         """
         Return each author's count of missing log entries, and the backfill progress.
         """
-        replication = self._peer.replication
+        logs = self._peer.replication.log
         missing: Counter[AuthorKey] = Counter()
         remaining = 0
         # Right after a join there can be thousands of feeds, so yield between chunks.
-        feeds = replication.offered_feeds()
+        feeds = logs.offered_feeds()
         for start in range(0, len(feeds), FEEDS_PER_TURN):
             if start:
                 await deferLater(self._reactor, 0)
             chunk = feeds[start : start + FEEDS_PER_TURN]
-            missing.update(replication.behind(chunk))
-            remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
-        return dict(missing), replication.backfill_progress(remaining)
+            missing.update(logs.behind(chunk))
+            remaining += logs.backfill_remaining(chunk, self._reactor.seconds())
+        return dict(missing), logs.backfill_progress(remaining)
 
     def problems(self) -> Iterator[Problem]:
         """Yield what is wrong with the log and the database."""
@@ -476,7 +476,7 @@ class ChatStorage:
     def _refused_authors(self, *, is_admitted: bool) -> list[RefusedAuthor]:
         return [
             refusal
-            for refusal in self._peer.replication.refusals()
+            for refusal in self._peer.replication.inventory.refusals()
             if chat_of(self._peer).people.devices.is_admitted(refusal.author)
             == is_admitted
         ]

@@ -66,7 +66,7 @@ async def catch_up(
 
     def is_unanswered() -> bool:
         # In a team, a neighbor answers only once we have its roster statements too.
-        answered = replication.compared_since(started_at)
+        answered = replication.catch_up.compared_since(started_at)
         # A departing device speaks only for itself. It may have been off for as long as
         # this node, while its owner wrote from another device. If it is the only other
         # device that we know, it may have linked one that we do not.
@@ -78,9 +78,9 @@ async def catch_up(
         if is_unanswered():
             return "has reached nobody else, so it may be out of date"
         feeds = [
-            feed for feed in replication.offered_feeds() if feed.author in affected
+            feed for feed in replication.log.offered_feeds() if feed.author in affected
         ]
-        if missing := sum(replication.behind(feeds).values()):
+        if missing := sum(replication.log.behind(feeds).values()):
             return f"is still fetching up to {pluralize(missing, 'message')}"
         return ""
 

@@ -92,7 +92,7 @@ class MessageService:
     @property
     def last_backfill_at(self) -> float:
         """A time that increases whenever another node delivers missing history."""
-        return self._member.peer.replication.last_backfill_at
+        return self._member.peer.replication.log.last_backfill_at
 
     def revision_of(self, conversation: Conversation) -> int:
         """
@@ -225,7 +225,7 @@ class MessageService:
         initial_ends: dict[FeedId, int] = {}
         page: list[ChatMessage]
         while True:
-            known_gaps = self._member.peer.replication.gaps()
+            known_gaps = self._member.peer.replication.log.gaps()
             page, gaps = await self.read(partial(read_page, known_gaps))
             now = self._reactor.seconds()
             # In a busy cluster some newer entry is always in transit, so only the gaps

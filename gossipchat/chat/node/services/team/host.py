@@ -244,7 +244,7 @@ class Host:
         if device is None:
             return SignedOut(())
         await self._node.accounts.sign_out(request.person)
-        return SignedOut(tuple(self._member.peer.replication.cutoff_tips(device)))
+        return SignedOut(tuple(self._member.peer.replication.log.cutoff_tips(device)))
 
     async def _await_erasure(self, asker: Asker, request: AwaitErasure) -> Done:
         def is_erased() -> bool:

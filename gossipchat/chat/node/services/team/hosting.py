@@ -263,7 +263,7 @@ class Hosting:
         """Wait for a device's last messages, because a removal keeps only ours."""
         (host,) = _hosts_of([proof])
         signed_out = await self._requests.ask(host, SignOut(person=proof.person))
-        tips_of = self._member.peer.replication.cutoff_tips
+        tips_of = self._member.peer.replication.log.cutoff_tips
         await poll_until(
             self._member.reactor,
             lambda: set(signed_out.tips) <= set(tips_of(proof.device)),

@@ -450,7 +450,7 @@ class TeamAdmin:
         return key
 
     def _editor(self, recovery_key: Ed25519PrivateKey | None) -> RosterEditor:
-        tips_of = self._member.peer.replication.cutoff_tips
+        tips_of = self._member.peer.replication.log.cutoff_tips
         return RosterEditor(
             roster=self.roster,
             person=self._people.owner,
@@ -461,7 +461,7 @@ class TeamAdmin:
 
     def _latest_tip(self, device: AuthorKey) -> list[CutoffTip]:
         """Return the tip of a device's newest entry, as a list that may be empty."""
-        feeds = self._member.peer.replication.feeds_by(device)
+        feeds = self._member.peer.replication.log.feeds_by(device)
         newest = sorted(feeds, key=lambda feed: feed.last_order_key)[-1:]
         return sorted(cutoff_tips(newest))[-1:]
 
@@ -674,12 +674,13 @@ def has_whole_logs(
     request to leave, and name only each device's newest entry. A new node fetches that
     first, and may still lack the device's earlier feeds.
     """
-    offered = [feed for feed in replication.offered_feeds() if feed.author in devices]
-    tips_of = replication.cutoff_tips
+    logs = replication.log
+    offered = [feed for feed in logs.offered_feeds() if feed.author in devices]
+    tips_of = logs.cutoff_tips
     # The order leaves the highest sequence number of each feed.
     stored = {tip.epoch: tip.seq for key in devices for tip in sorted(tips_of(key))}
     has_newest = all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
-    return has_newest and not replication.behind(offered)
+    return has_newest and not logs.behind(offered)
 
 
 def _only_match(

@@ -30,7 +30,7 @@ class Sender:
     def __init__(self, author: Author | None = None, wall_ms: int = WALL) -> None:
         self.author = author or make_author()
         self.wall_ms = wall_ms
-        log = ReplicationHarness().core
+        log = ReplicationHarness().core.log
         self._deletion_headers = DeletionHeaders(self, log, random_bytes=os.urandom)
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:

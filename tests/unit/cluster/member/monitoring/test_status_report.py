@@ -42,7 +42,8 @@ def peer(node: FakeNode) -> Any:
     )
     peer.membership = MagicMock(dead_names=list)
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
-    peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
+    inventory = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
+    peer.replication = MagicMock(inventory=inventory)
     peer.replication.health.blockages.return_value = []
     peer.memory_usage = list
     return peer
@@ -77,13 +78,13 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     """Examining 3,000 feeds in a single turn blocks the reactor for 20 ms."""
     feeds = [FEED] * (2 * FEEDS_PER_TURN + 1)
     replication = peer.replication
-    replication.offered_feeds.return_value = feeds
-    replication.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
-    replication.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
-    replication.backfill_progress.side_effect = lambda remaining: (7, remaining)
+    replication.log.offered_feeds.return_value = feeds
+    replication.log.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
+    replication.log.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
+    replication.log.backfill_progress.side_effect = lambda remaining: (7, remaining)
 
     results = request_status(node)
-    assert replication.behind.call_count == 1
+    assert replication.log.behind.call_count == 1
     assert results == []
 
     node.clock.pump([0, 0])
@@ -138,12 +139,12 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     peer: Any, node: FakeNode, reason: RefusalReason
 ) -> None:
     peer.membership.dead_names = list
-    peer.replication.behind = lambda _: {}
+    peer.replication.log.behind = lambda _: {}
     peer.machines[CHAT].people.__contains__.return_value = True
     peer.machines[CHAT].people.get.return_value.nick = "mallory"
     peer.machines[CHAT].people.devices.is_admitted.return_value = True
     refusals = [RefusedAuthor(FEED.author, reason)]
-    peer.replication.refusals = lambda: refusals
+    peer.replication.inventory.refusals = lambda: refusals
 
     (during,) = request_status(node)
     peer.machines[CHAT].people.devices.is_admitted.return_value = False
@@ -177,8 +178,8 @@ def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached
     node: FakeNode,
 ) -> None:
     replication = peer.replication
-    replication.feed_limit_used = 0.9
-    replication.own_allowance_used = 0.9
+    replication.inventory.feed_limit_used = 0.9
+    replication.inventory.own_allowance_used = 0.9
     peer.machines[CHAT].private_rooms.memory.charge("inviter", 90)
 
     (status,) = request_status(node)
@@ -198,7 +199,7 @@ def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached
 def test_sender_that_has_reached_a_limit_by_its_own_count_is_unhealthy(
     peer: Any, node: FakeNode, count: str, setting: str
 ) -> None:
-    setattr(peer.replication, count, 1.0)
+    setattr(peer.replication.inventory, count, 1.0)
 
     (status,) = request_status(node)
 

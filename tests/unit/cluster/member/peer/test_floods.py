@@ -124,7 +124,7 @@ class Target:
             ChatConfig(),
             chat.StoredChat(room_source=RoomRecords(self._database)),
             RNG.randbytes,
-            log=replication,
+            log=replication.log,
             encryption_key=encryption_key_for(author.signing_key),
             members=membership.view,
         )
