@@ -74,6 +74,7 @@ from gossipchat.cluster.membership.events import (
 from gossipchat.cluster.routing.events import Route, RouteKind
 from gossipchat.cluster.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.cluster.wire.keyring import KeyRing, format_key
+from gossipchat.server.config.settings import settings_of
 from testbed.deferreds import result_of
 from testbed.inline import (
     ChatOnlyPeer,
@@ -329,15 +330,6 @@ class FakeHealth(Health):
         )
         return succeed(status.with_warnings(member.warnings.list()))
 
-    def info(self) -> dict[str, object]:
-        return {
-            "agent": {"name": self._node.name},
-            "event_handlers": [],
-            "runtime": {},
-            "serf": {},
-            "tags": {},
-        }
-
 
 class ImmediateStatusWatch(StatusWatch):
     def __init__(self, member: FakeMember) -> None:
@@ -439,7 +431,7 @@ class FakeNode(InlineNode):
         self.enrollment = Enrollment(
             self.member,
             None,
-            self.member.settings,
+            settings_of(self.member),
             self._count_restart,
             startup_files=lambda needs_ipv6: {},
         )

@@ -8,8 +8,9 @@ from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import split_host_port
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.wire.keyring import MAX_KEYS, KeyRing, parse_key
+from gossipchat.library.broadcasts.on_demand import load_log_tables
 
 
 class MemberOptions(Struct, frozen=True, kw_only=True):
@@ -37,10 +38,10 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
         """Leave out the fields, because the keys are secret."""
         return "MemberOptions(...)"
 
-    def parse(self) -> tuple[NodeSettings, KeyRing | None]:
+    def parse(self) -> tuple[MemberSettings, KeyRing | None]:
         """Return the settings and any keys, or raise ``UsageError``."""
         advertise = self.advertise
-        settings = NodeSettings(
+        settings = MemberSettings(
             data_dir=None if self.data is None else Path(self.data),
             listen=split_host_port(self.listen),
             advertise=None if advertise is None else split_host_port(advertise),
@@ -54,10 +55,10 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
             discover=self.discover,
             label=self.label,
             profile=self.profile,
-            no_chat=not self.broadcasts,
             is_library=True,
             tags=self.tags,
             overrides=dict(self.overrides),
+            other_tables=load_log_tables,
         )
         if self.keys is not None:
             return settings, _parse_keyring(self.keys)
@@ -72,7 +73,7 @@ def _parse_keyring(keys: Sequence[str]) -> KeyRing:
         raise UsageError(f"keyring has more than {MAX_KEYS} keys") from None
 
 
-def _require_key_if_needed(settings: NodeSettings) -> None:
+def _require_key_if_needed(settings: MemberSettings) -> None:
     """Raise ``UsageError`` if the settings need a cluster key but provide none."""
     if settings.lacks_key:
         raise UsageError(

@@ -21,12 +21,12 @@ from html import escape
 from pathlib import Path
 from tempfile import TemporaryFile
 
+from gossipchat.api.launch import GOSSIPCHAT
 from gossipchat.base.errors import NotMountedError, RefusedError
 from gossipchat.base.system.data_files import IDENTITY_FILE
 from gossipchat.base.system.directories import command_for, create_private_directory
 from gossipchat.base.system.files import open_private
 from gossipchat.base.system.locks import DATA_DIR_LOCK
-from gossipchat.base.system.processes import GOSSIPCHAT
 from gossipchat.server.data_files import LOG_FILE, SCHEDULED_TASK_FILE
 
 MANAGER_TIMEOUT = 100.0

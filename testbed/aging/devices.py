@@ -27,6 +27,7 @@ from twisted.python.failure import Failure
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files import events as files
 from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.chat.storage.engine.database import connect
 from gossipchat.chat.storage.log.local_feed import renew_marker
 from gossipchat.chat.storage.startup import StoredState
@@ -37,6 +38,7 @@ from gossipchat.cluster.effects import Moment
 from gossipchat.cluster.log.batch import claimed_author
 from gossipchat.cluster.member.members import KnownMembers
 from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.replication.config import ReplicationConfig
 from gossipchat.cluster.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.cluster.replication.machine import Replication
 from gossipchat.cluster.wire.datagrams import SendDatagram
@@ -152,7 +154,7 @@ class RunningDevice(InlineNode):
         super().__init__(
             member,
             identity=device.identity,
-            config=member.settings.config_for("chat"),
+            config=member.settings.config_for(ChatConfig),
             roster=device.roster,
             person=device.person,
         )
@@ -186,7 +188,7 @@ class RunningDevice(InlineNode):
     def _make_peer(self, stored: StoredState) -> Any:
         replication = Replication(
             self.key,
-            self.member.settings.config_for("replication"),
+            self.member.settings.config_for(ReplicationConfig),
             self._rng,
             feeds=stored.feeds,
             author=self.author,

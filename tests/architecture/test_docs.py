@@ -26,12 +26,12 @@ from gossipchat.chat.protocol.core.shared_items import ItemKind
 from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.team.identity.statements import NameStatement, ServerProfile
 from gossipchat.cluster.member import kv_file
-from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.requests.messages import Item, RequestBatch
 from gossipchat.cluster.transfers.messages import PathMessage
 from gossipchat.cluster.wire.datagrams import Datagram
 from gossipchat.cluster.wire.frames import Frame, UnknownFrame
 from gossipchat.server.api.slash.table import COMMANDS
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.command_line import NodeOptions
 from tools.generate.data_files_page import render_data_files_page
 from tools.generate.options_page import render_options_page

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.cluster.member.config.settings import TABLES, table_config
+from gossipchat.chat.settings import CONFIG_CLASSES
+from gossipchat.cluster.member.config.settings import MEMBER_TABLES
 from tests.architecture.rules import LAYERS, ROOT
 from tools.generate.commands_page import render_commands_page
 from tools.generate.requests_page import render_requests_page
@@ -103,8 +104,8 @@ def test_docs_do_not_mention_internal_config_fields_that_users_cannot_set() -> N
     """The node refuses to start if a reader tries to set such a field."""
     internal_fields = {
         field.name
-        for table in TABLES
-        for field in fields(table_config(table))
+        for config in (*MEMBER_TABLES.values(), *CONFIG_CLASSES.values())
+        for field in fields(config)
         if not field.metadata and "_" in field.name
     }
     assert internal_fields

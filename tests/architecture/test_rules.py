@@ -14,6 +14,7 @@ from tests.architecture.rules import (
     library_imports,
     reactor_violations,
     read_sources,
+    references_by_string,
 )
 
 # Each worker would parse the whole package again.
@@ -36,6 +37,14 @@ def test_modules_do_not_bypass_the_layers_through_the_top_of_the_package() -> No
     assert violations(library_imports, *PACKAGE) == []
     bypass = module("cluster/wire/frames.py", "from gossipchat import Cluster")
     assert len(violations(library_imports, bypass)) == 1
+
+
+@pytest.mark.full
+def test_cluster_names_no_higher_package_even_in_a_string() -> None:
+    assert violations(references_by_string, *PACKAGE) == []
+    by_name = module("cluster/member/running.py", "import_module('gossipchat.chat')")
+    by_path = module("base/types.py", "ROOT / 'server/web/static/icon.svg'")
+    assert len(violations(references_by_string, by_name, by_path)) == 2
 
 
 @pytest.mark.full

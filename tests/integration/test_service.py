@@ -9,6 +9,7 @@ from twisted.protocols.basic import LineOnlyReceiver
 
 from gossipchat.cluster.member.changes import Change, ChangeKind
 from gossipchat.cluster.membership.events import Status
+from gossipchat.server.config.settings import settings_of
 from tests.integration.nodes import (
     FakeProcess,
     NodeTestCase,
@@ -37,7 +38,7 @@ class ServiceTests(NodeTestCase):
     async def test_started_service_reports_its_address_and_serves_the_api(self) -> None:
         process = FakeProcess()
         node = (await self.start_service("anna", process=process)).node
-        socket_path = node.member.settings.socket
+        socket_path = settings_of(node.member).socket
 
         client = ApiClient()
         await connectProtocol(UNIXClientEndpoint(reactor, str(socket_path)), client)

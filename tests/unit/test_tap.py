@@ -11,7 +11,9 @@ from twisted.python import usage
 
 from gossipchat.base.errors import ConfigError, RefusedError
 from gossipchat.base.system.directories import default_data_dir
-from gossipchat.cluster.member.config.settings import TABLES, NodeSettings
+from gossipchat.chat.files.config import FilesConfig
+from gossipchat.cluster.member.config.settings import MEMBER_TABLES
+from gossipchat.server.config.settings import TABLES, NodeSettings
 from gossipchat.server.daemon.build_settings import COMMAND_LINE_OPTIONS
 from gossipchat.server.daemon.command_line import HELP_WIDTH, NodeOptions
 
@@ -132,7 +134,7 @@ def test_server_remembers_its_configuration_file(
 
     later = parse("--data ..")
 
-    assert later.config_for("files").max_bytes == 50_000_000_000
+    assert later.config_for(FilesConfig).max_bytes == 50_000_000_000
     assert later.server_options == first.server_options
 
 
@@ -166,7 +168,10 @@ def test_config_file_tables_override_individual_settings_of_the_profile(
 
     settings = parse(f"--profile {profile}", config)
 
-    configs = {table: settings.config_for(table) for table in TABLES}
+    classes = {**MEMBER_TABLES, **settings.other_tables()}
+    configs: dict[str, Any] = {
+        table: settings.config_for(classes[table]) for table in TABLES
+    }
     config_class = type(configs["membership"])
     presets = {
         "lan": config_class,

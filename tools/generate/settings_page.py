@@ -9,7 +9,8 @@ from itertools import pairwise
 from typing import Any
 
 from gossipchat.base.stability import stable_fields
-from gossipchat.cluster.member.config.settings import TABLES, table_config
+from gossipchat.chat.settings import CONFIG_CLASSES
+from gossipchat.cluster.member.config.settings import MEMBER_TABLES
 
 INTRODUCTION = """\
 # Settings
@@ -32,8 +33,8 @@ refuses to start.
 def render_settings_page() -> str:
     """Render the settings reference page as Markdown."""
     lines = [INTRODUCTION]
-    for table in TABLES:
-        lines += _section(f"`[{table}]`", table_config(table))
+    for table, config in {**MEMBER_TABLES, **CONFIG_CLASSES}.items():
+        lines += _section(f"`[{table}]`", config)
     return "\n".join(lines)
 
 

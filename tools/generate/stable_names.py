@@ -37,7 +37,8 @@ from gossipchat.base.status import MemoryStatus, NodeStatus, TeamStatus
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
 from gossipchat.base.usage import DurationHistogram
 from gossipchat.base.warnings import SEVERITIES
-from gossipchat.cluster.member.config.settings import TABLES, table_config
+from gossipchat.chat.settings import CONFIG_CLASSES
+from gossipchat.cluster.member.config.settings import MEMBER_TABLES
 from gossipchat.cluster.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
 from gossipchat.cluster.membership.events import Status
 from gossipchat.server.daemon.build_settings import COMMAND_LINE_OPTIONS
@@ -221,8 +222,7 @@ def _configuration_lines() -> Iterator[str]:
         if option.is_repeatable:
             yield f"{label} can be repeated"
         yield from (f"{label} accepts {choice}" for choice in option.choices)
-    for table in sorted(TABLES):
-        config = table_config(table)
+    for table, config in sorted({**MEMBER_TABLES, **CONFIG_CLASSES}.items()):
         hints = get_type_hints(config)
         for name in sorted(stable_fields(config)):
             yield f"setting {table}.{name}: {hints[name].__name__}"

@@ -10,6 +10,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.api import schema
+from gossipchat.api.launch import (
+    AWAIT_TEAM_VARIABLE,
+    GOSSIPCHAT,
+    IDLE_TIMEOUT_VARIABLE,
+    hash_arguments,
+)
 from gossipchat.base.errors import (
     GossipChatError,
     NodeNotRunningError,
@@ -17,15 +23,10 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.base.launch import (
-    AWAIT_TEAM_VARIABLE,
-    IDLE_TIMEOUT_VARIABLE,
-    hash_arguments,
-)
 from gossipchat.base.system.data_files import describe_unusable
 from gossipchat.base.system.directories import command_for, create_private_directory
 from gossipchat.base.system.files import open_unless_symlink
-from gossipchat.base.system.processes import DETACHED, GOSSIPCHAT
+from gossipchat.base.system.processes import DETACHED
 from gossipchat.client.connection import Client, connect
 from gossipchat.server.autostart import LoginItem, require_mounted
 from gossipchat.server.data_files import LOG_FILE

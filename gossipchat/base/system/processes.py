@@ -23,13 +23,6 @@ else:
     TIMEOUT_STATUS = -signal.SIGALRM
     DETACHED: dict[str, Any] = {"start_new_session": True}
 
-GOSSIPCHAT = (sys.executable, "-P", "-m", "gossipchat.apps.cli")
-"""The command that runs this installation, whether or not it is on the PATH."""
-
-CALLERS_ENV_VAR = "GOSSIPCHAT_CALLERS"
-"""The environment variable that tells ``gossipchat request`` which of the node's
-handlers are waiting for it, as a JSON list."""
-
 
 def shell_command(arguments: Sequence[str]) -> str:
     """Join and quote arguments, so that a user can paste them into their shell."""

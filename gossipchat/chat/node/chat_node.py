@@ -99,6 +99,7 @@ class ChatNode:
         member: A member that is open, but has not started. Closing it closes the node.
         storage: That member's storage.
         new_file_worker: Creates the thread that reads and writes attachments.
+        allows_private_push: Whether a push service may have a private address.
 
     Attributes:
         member: The cluster member, for everything other than chat.
@@ -134,6 +135,8 @@ class ChatNode:
         member: RunningMember,
         storage: ChatStorage,
         new_file_worker: Callable[[], Executor] = new_file_thread,
+        *,
+        allows_private_push: bool = False,
     ) -> None:
         self.member = member
         self.storage = storage
@@ -155,7 +158,7 @@ class ChatNode:
         storage.connect(member)
         self._build_people()
         self._build_messaging(new_file_worker)
-        self._build_alerts()
+        self._build_alerts(allows_private_push=allows_private_push)
         self._build_team()
 
         # Callbacks are registered last, so that none can find a part missing.
@@ -319,7 +322,7 @@ class ChatNode:
         self.delays = DelayTracker(member, storage, self.people)
         member.resources.on_close(self.delays.stop)
 
-    def _build_alerts(self) -> None:
+    def _build_alerts(self, *, allows_private_push: bool) -> None:
         member = self.member
         self.push = PushSubscriptions(
             member,
@@ -327,6 +330,7 @@ class ChatNode:
             revocations=self.revocations,
             view=self.view,
             web_url=lambda: self.web_url,
+            allows_private=allows_private_push,
         )
         self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
         people = self.people.table

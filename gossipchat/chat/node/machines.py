@@ -1,7 +1,7 @@
 """
 Add the chat's state machines to a ``Peer``, and find them and the team's in it.
 
-This module loads no code for chat or teams, so a node without them can import it.
+This module loads none of those machines, because a team's device may have no chat.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ from gossipchat.chat.team.sync import events
 from gossipchat.chat.team.sync.machine import TeamMachine
 from gossipchat.chat.warnings import DEVICE_REMOVED, ROSTER_UNREADABLE
 from gossipchat.cluster.member.async_utils import deferred
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.state_files import read_file
@@ -60,7 +60,7 @@ class TeamDevice:
         RefusedError: The settings are for a shared-key cluster.
     """
 
-    def __init__(self, settings: NodeSettings, key: Ed25519PrivateKey) -> None:
+    def __init__(self, settings: MemberSettings, key: Ed25519PrivateKey) -> None:
         stored = team_files.read_team(settings.data)
         if settings.keyring is not None or settings.open:
             option = "open" if settings.open else "keyring"

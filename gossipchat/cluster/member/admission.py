@@ -14,7 +14,7 @@ from math import inf
 
 from gossipchat.base.system.data_files import HOMES_FILE, IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.cluster.member.config.settings import NodeSettings, is_loopback
+from gossipchat.cluster.member.config.settings import MemberSettings, is_loopback
 from gossipchat.cluster.member.net.addresses import own_hosts
 from gossipchat.cluster.member.net.homes import Homes
 from gossipchat.cluster.member.net.local_users import LocalUsers
@@ -31,7 +31,7 @@ CALL_BACK_INTERVAL = 0.5
 """Minimum seconds between the joins that datagrams cause. One answer is enough."""
 
 
-def record_first_homes(settings: NodeSettings) -> None:
+def record_first_homes(settings: MemberSettings) -> None:
     """
     Let a new data directory without a key belong at this host's current addresses.
 

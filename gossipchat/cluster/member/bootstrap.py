@@ -9,12 +9,13 @@ from random import Random
 
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Peer, requests_part, transfers_part
 from gossipchat.cluster.member.saved_state import MemberStorage, Remembered
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership import identity
+from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.core.members import LocalNode
 from gossipchat.cluster.membership.machine import Membership
 from gossipchat.cluster.requests.machine import Requests
@@ -25,7 +26,7 @@ from gossipchat.cluster.wire.serf import encode_tags
 
 
 def make_peer(
-    settings: NodeSettings,
+    settings: MemberSettings,
     transport: Transport,
     address: Address,
     storage: MemberStorage,
@@ -57,7 +58,7 @@ def make_peer(
     local_node = _make_local_node(settings, transport, routing, stored)
     membership = Membership(
         local_node,
-        settings.config_for("membership"),
+        settings.config_for(MembershipConfig),
         rng,
         label=transport.label,
         budget=transport.packets.budget,
@@ -75,7 +76,7 @@ def make_peer(
 
 
 def _make_local_node(
-    settings: NodeSettings,
+    settings: MemberSettings,
     transport: Transport,
     routing: Routing,
     stored: Remembered,
@@ -103,7 +104,11 @@ def _make_local_node(
         name=name,
         address=routing.address,
         key=transport.key,
-        tags={key: value for key, value in tags.items() if key not in settings.checks},
+        tags={
+            key: value
+            for key, value in tags.items()
+            if key not in settings.checked_tags
+        },
         counters=stored.counters,
         fallback=(fallback_name, identity_tag(fallback_name)),
         started_ms=wall_ms(),

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.task import deferLater
 
-from gossipchat import __version__
 from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.launch import hash_arguments
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import CheckStatus, MemoryStatus, NodeStatus
 from gossipchat.base.system.directories import command_for
-from gossipchat.base.system.platforms import cpu_architecture
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import say_that
 from gossipchat.cluster.kv.machine import KeyValue
 from gossipchat.cluster.member.async_utils import deferred
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.joining import Joining
 from gossipchat.cluster.member.key_value import WARNING_SUBJECT
@@ -50,6 +45,7 @@ from gossipchat.cluster.member.peer import KV, Peer
 from gossipchat.cluster.member.saved_state import MemberStorage
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.core.diagnosis import OVERLOAD_PERIOD
 from gossipchat.cluster.membership.identity import STORAGE_TAG
 from gossipchat.cluster.membership.member_list import MembersChanged
@@ -71,7 +67,7 @@ OVERLOAD_WARNING = (
 class ObservedMember(Protocol):
     """The parts of ``RunningMember`` that ``Health`` looks at."""
 
-    settings: NodeSettings
+    settings: MemberSettings
     transport: Transport
     keyring: KeyRing | None
     peer: Peer
@@ -128,7 +124,7 @@ class Health:
             is_seed=joining.seeds.is_seed,
             absence_of=member.outages.tracker.latest,
         )
-        probe_interval = member.settings.config_for("membership").probe_interval
+        probe_interval = member.settings.config_for(MembershipConfig).probe_interval
         self._inbound = InboundMonitor(self._reactor.seconds, probe_interval)
         self._clock_warnings = ClockWarnings(
             local_name=self._peer.membership.name,
@@ -226,36 +222,6 @@ class Health:
             team=self._team.status() if self._team else None,
         )
         return status.with_warnings(member.warnings.list())
-
-    def info(self) -> dict[str, Any]:
-        """Describe the node's configuration in the sections used by ``serf info``."""
-        settings = self._member.settings
-        membership = self._peer.membership
-        return {
-            "agent": {
-                "name": membership.name,
-                "address": str(self._member.address),
-                "version": __version__,
-                "data": str(settings.data),
-                "chat": self._storage.has_log,
-                "profile": settings.profile,
-                "grace": settings.grace,
-                "log_level": settings.log_level,
-            },
-            "event_handlers": [str(handler) for handler in settings.event_handlers],
-            "runtime": {
-                "os": sys.platform,
-                "arch": cpu_architecture(),
-                "version": f"python{sys.version.split()[0]}",
-                "pid": os.getpid(),
-                "arguments_hash": hash_arguments(sys.argv[1:]),
-            },
-            "serf": {
-                "encrypted": self._member.keyring is not None,
-                **membership.stats(),
-            },
-            "tags": self._member.members.local_tags,
-        }
 
     async def metrics(self) -> str:
         """Return the member's metrics in Prometheus's text format."""

@@ -14,7 +14,7 @@ from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.cluster.effects import WarningCleared, WarningRaised
 from gossipchat.cluster.member.admission import Admission
 from gossipchat.cluster.member.async_utils import Signal, deferred
-from gossipchat.cluster.member.config.settings import NodeSettings, is_loopback
+from gossipchat.cluster.member.config.settings import MemberSettings, is_loopback
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.local_address import LocalAddress
 from gossipchat.cluster.member.net.addresses import is_local_address, resolve
@@ -77,7 +77,7 @@ class Joining:
     def __init__(
         self,
         *,
-        settings: NodeSettings,
+        settings: MemberSettings,
         transport: Transport,
         peer: Peer,
         driver: Driver,

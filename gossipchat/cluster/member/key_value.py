@@ -30,12 +30,12 @@ from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
 from gossipchat.cluster.kv import events
 from gossipchat.cluster.kv.cluster_view import MemberListView
-from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR
+from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR, KvConfig
 from gossipchat.cluster.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
 from gossipchat.cluster.kv.machine import KeyValue
 from gossipchat.cluster.kv.rows import check_key, check_write
 from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.data_dir import KV_FILE_COUNTER
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.joining import Joining
@@ -73,7 +73,7 @@ WARNING_SUBJECT = "kv"
 class HostingMember(Protocol):
     """The parts of ``RunningMember`` that the store uses."""
 
-    settings: NodeSettings
+    settings: MemberSettings
     transport: Transport
     peer: Peer
     driver: Driver
@@ -127,7 +127,7 @@ class KeyValueService(StoreReader):
         if run is None:
             raise RuntimeError("this member has no gc-run tag")
         self.machine = KeyValue(
-            member.settings.config_for("kv"), run, saved, self._cluster
+            member.settings.config_for(KvConfig), run, saved, self._cluster
         )
         super().__init__(self.machine.table, self._reactor)
         member.peer.add(key_value_part(self.machine))

@@ -12,7 +12,7 @@ from gossipchat.base.errors import AddressUnavailableError, UsageError
 from gossipchat.base.types import Address
 from gossipchat.cluster.member.config.settings import (
     ALL_INTERFACES,
-    NodeSettings,
+    MemberSettings,
     is_loopback,
 )
 from gossipchat.cluster.member.net.addresses import (
@@ -58,7 +58,7 @@ class LocalAddress:
         *,
         allow_other_port: bool,
         seed_ips: Sequence[str],
-        settings: NodeSettings,
+        settings: MemberSettings,
     ) -> None:
         self._settings = settings
         self._seed_ips = seed_ips
@@ -140,7 +140,7 @@ class LocalAddress:
         return source_address_for(host)
 
 
-def guess_address(settings: NodeSettings, bound: Address) -> Address:
+def guess_address(settings: MemberSettings, bound: Address) -> Address:
     """
     Return the address to advertise until contact with a member shows a better one.
 

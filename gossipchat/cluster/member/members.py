@@ -14,7 +14,7 @@ from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.cluster.member import data_dir
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.cluster.member.changes import ChangeTracker
-from gossipchat.cluster.member.config.settings import NodeSettings, check_tags
+from gossipchat.cluster.member.config.settings import MemberSettings, check_tags
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.net.transport import Transport
@@ -37,7 +37,7 @@ seconds, and a cluster with chat has fewer members than this."""
 class ListOwner(Protocol):
     """The parts of ``RunningMember`` that ``KnownMembers`` uses."""
 
-    settings: NodeSettings
+    settings: MemberSettings
     reactor: INodeReactor
     files: StateFiles
     observers: Watchers[object]
@@ -201,7 +201,7 @@ class KnownMembers:
         check_tags(put, drop)
         owner = self._owner
         for name in drop:
-            if name in owner.settings.checks and name not in put:
+            if name in owner.settings.checked_tags and name not in put:
                 raise UsageError(
                     f"the tag {name!r} follows a check; to withdraw it, make the check"
                     " fail, or take the check out of the configuration"

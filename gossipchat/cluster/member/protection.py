@@ -26,7 +26,7 @@ from gossipchat.base.system.data_files import (
 from gossipchat.base.system.directories import command_for
 from gossipchat.base.types import Address
 from gossipchat.base.wording import list_names
-from gossipchat.cluster.member.config.settings import NodeSettings, is_in_team
+from gossipchat.cluster.member.config.settings import MemberSettings, is_in_team
 from gossipchat.cluster.member.net.addresses import own_hosts
 from gossipchat.cluster.member.net.trust import PUBLIC_REASON, is_private
 from gossipchat.cluster.member.state_files import (
@@ -44,7 +44,7 @@ class Protection(Enum):
     TEAM = b"team\n"
 
 
-def require_protection(settings: NodeSettings, *, has_key: bool = False) -> None:
+def require_protection(settings: MemberSettings, *, has_key: bool = False) -> None:
     """
     Check that a node has what protected its data directory. This changes nothing.
 
@@ -87,7 +87,7 @@ def require_protection(settings: NodeSettings, *, has_key: bool = False) -> None
 
 
 def require_trusted_seed(
-    settings: NodeSettings, seed_ips: Sequence[Sequence[str]]
+    settings: MemberSettings, seed_ips: Sequence[Sequence[str]]
 ) -> None:
     """
     Check that a node without a key has a seed that it could trust, if it has any.
@@ -113,14 +113,14 @@ def require_trusted_seed(
     )
 
 
-def record_protection(settings: NodeSettings, protection: Protection) -> None:
+def record_protection(settings: MemberSettings, protection: Protection) -> None:
     """Durably record what protects a node that has passed ``require_protection``."""
     # A node has to start on a full disk too, if nothing has changed.
     if settings.data_dir is not None and protection is not former_protection(settings):
         write_file(settings.data, HAD_KEY_FILE, protection.value)
 
 
-def former_protection(settings: NodeSettings) -> Protection:
+def former_protection(settings: MemberSettings) -> Protection:
     """Return what protected a data directory when it was last used."""
     if not settings.was_protected:
         return Protection.NONE
@@ -129,7 +129,7 @@ def former_protection(settings: NodeSettings) -> Protection:
     return Protection.TEAM if is_team else Protection.SHARED_KEY
 
 
-def _describe_missing_key(settings: NodeSettings) -> str:
+def _describe_missing_key(settings: MemberSettings) -> str:
     keyring_option = "keyring=" if settings.is_library else "--keyring FILE"
     open_option = "open=True" if settings.is_library else "--open"
     return (
@@ -140,7 +140,7 @@ def _describe_missing_key(settings: NodeSettings) -> str:
     )
 
 
-def _how_to_set_key(settings: NodeSettings) -> str:
+def _how_to_set_key(settings: MemberSettings) -> str:
     """Return the advice for a node that needs a shared key, as a clause."""
     if settings.is_library:
         return (

@@ -26,14 +26,10 @@ from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.effects import LeaveRequest, Started
 from gossipchat.cluster.member import data_dir
 from gossipchat.cluster.member.admission import record_first_homes
-from gossipchat.cluster.member.async_utils import (
-    Signal,
-    Watchers,
-    deferred,
-)
+from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
 from gossipchat.cluster.member.bootstrap import make_peer
 from gossipchat.cluster.member.cluster_keys import ClusterKeys
-from gossipchat.cluster.member.config.settings import NodeSettings, is_in_team
+from gossipchat.cluster.member.config.settings import MemberSettings, is_in_team
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.health import Health
 from gossipchat.cluster.member.joining import Joining
@@ -44,6 +40,7 @@ from gossipchat.cluster.member.monitoring.log_events import LogOutput
 from gossipchat.cluster.member.monitoring.outage_recorder import OutageRecorder
 from gossipchat.cluster.member.monitoring.status_watch import StatusWatch
 from gossipchat.cluster.member.monitoring.warning_list import WarningList
+from gossipchat.cluster.member.net.config import NetConfig
 from gossipchat.cluster.member.net.connections import ClockOffsetMeasured
 from gossipchat.cluster.member.net.proxy import Proxy
 from gossipchat.cluster.member.net.reactor import INodeReactor
@@ -61,6 +58,7 @@ from gossipchat.cluster.member.saved_state import MemberStorage, Remembered
 from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership import events
+from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.member_list import MembersChanged
 from gossipchat.cluster.wire.keyring import KeyRing
 from gossipchat.cluster.wire.memberlist import PushPull
@@ -142,10 +140,10 @@ class RunningMember:
 
     def __init__(
         self,
-        settings: NodeSettings,
+        settings: MemberSettings,
         reactor: INodeReactor,
         storage: MemberStorage,
-        open_team: Callable[[NodeSettings, Ed25519PrivateKey], TeamMembership],
+        open_team: Callable[[MemberSettings, Ed25519PrivateKey], TeamMembership],
         on_crash: Callable[[], None],
         keyring: KeyRing | None = None,
     ) -> None:
@@ -233,7 +231,7 @@ class RunningMember:
         self._create_transport(identity)
         stored = self._storage.open(self.transport, self.files)
         self.resources.on_close(self._storage.close)
-        interval = self.settings.config_for("membership").persist_interval
+        interval = self.settings.config_for(MembershipConfig).persist_interval
         stored = stored._replace(members=self.outages.open(stored.members, interval))
         # This follows the storage, which may refuse a newer release's directory.
         record_protection(self.settings, self._protection())
@@ -438,7 +436,7 @@ class RunningMember:
         team = self.team_device
         self.transport = Transport(
             reactor=self.reactor,
-            config=settings.config_for("net"),
+            config=settings.config_for(NetConfig),
             on_event=self._handle_network_event,
             identity=identity,
             keyring=self.keyring,

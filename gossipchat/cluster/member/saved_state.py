@@ -19,7 +19,7 @@ from gossipchat.base.status import BackfillProgress, FilesUsage, StorageStatus
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.usage import DurationHistogram
 from gossipchat.base.warnings import Problem
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.data_dir import MemberFile
 from gossipchat.cluster.member.net.transport import Transport
 from gossipchat.cluster.member.peer import Part
@@ -27,6 +27,7 @@ from gossipchat.cluster.member.state_files import StateFiles
 from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership.events import PersistMember
 from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.replication.config import ReplicationConfig
 from gossipchat.cluster.replication.machine import Replication
 from gossipchat.cluster.routing.machine import Routing
 from gossipchat.cluster.transfers.machine import Transfers
@@ -107,7 +108,7 @@ class MemberFileStorage:
     has_log = False
     commit_durations = None
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: MemberSettings) -> None:
         self._settings = settings
 
     def open(self, transport: Transport, files: StateFiles) -> Remembered:
@@ -128,7 +129,7 @@ class MemberFileStorage:
         """Create a replication state machine that has no log."""
         replication = Replication(
             self._key,
-            self._settings.config_for("replication"),
+            self._settings.config_for(ReplicationConfig),
             rng,
             feeds={},
             has_log=False,

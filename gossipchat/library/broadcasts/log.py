@@ -24,6 +24,7 @@ from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.node.services.durable_log.appender import Appender
 from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.chat.protocol.core.events import (
     AcceptLoss,
     AskForReceipts,
@@ -50,7 +51,7 @@ from gossipchat.cluster.member.async_utils import (
     deferred,
     poll_until,
 )
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.driver import SETTLE_TIMEOUT
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.replication.events import JoinReported
@@ -80,7 +81,7 @@ class BroadcastLog:
         changes: Notified when the log opens, and when it has more broadcasts.
     """
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: MemberSettings) -> None:
         self.storage = ChatStorage(settings, has_person=False)
         self.last_position: int | None = None
         self.changes: Watchers[None] = Watchers()
@@ -90,7 +91,7 @@ class BroadcastLog:
         self._is_leaving = False
         self._may_send: Signal[None] = Signal()
         self.queue = CallQueue(
-            settings.config_for("chat"), self._write, self._accept_reported_loss
+            settings.config_for(ChatConfig), self._write, self._accept_reported_loss
         )
 
     def connect(self, member: RunningMember) -> None:

@@ -11,6 +11,7 @@ from gossipchat.api.schema import IrcSettingsInfo
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.team.person import Person
 from gossipchat.cluster.member.config.settings import is_loopback
+from gossipchat.server.config.settings import settings_of
 
 MENTION_LABEL = "[mentions {nick}]"
 """Starts a message that mentions its reader. Most clients highlight any line that has
@@ -36,7 +37,7 @@ def describe_irc_settings(
     bound_host = bound_host.strip("[]")
     is_local_only = is_loopback(bound_host)
     # An ``ssl:`` endpoint accepts nothing but TLS, and has a certificate of its own.
-    has_ssl_endpoint = (node.member.settings.irc or "").startswith("ssl:")
+    has_ssl_endpoint = (settings_of(node.member).irc or "").startswith("ssl:")
 
     settings = IrcSettingsInfo(
         host=_reachable_host(node, bound_host),

@@ -7,9 +7,6 @@ from msgspec import Meta, Struct
 
 from gossipchat.base.errors import UsageError
 
-DEFAULT_TAG_VALUE = "ok"
-"""The value of a checked tag to which ``--tag`` gives none."""
-
 _Seconds = Annotated[float, Meta(ge=0.1, le=86_400)]
 
 

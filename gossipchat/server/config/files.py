@@ -10,8 +10,8 @@ from typing import Any
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.system.text_input import check_nesting, read_text
 from gossipchat.cluster.member.config.options import parse_path
-from gossipchat.cluster.member.config.serf_config import SerfConfig
-from gossipchat.cluster.member.config.settings import (
+from gossipchat.server.config.serf_config import SerfConfig
+from gossipchat.server.config.settings import (
     KEYED_OPTIONS,
     OPTIONS,
     TABLES,

@@ -22,13 +22,11 @@ from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.system.text_input import check_nesting, read_text_file
 from gossipchat.base.types import DEFAULT_PORT
 from gossipchat.cluster.member.config.options import HostPort, parse_address, parse_path
-from gossipchat.cluster.member.config.settings import (
-    ALL_INTERFACES,
-    EventHandler,
-    NodeSettings,
-)
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES
 from gossipchat.cluster.member.net.addresses import interface_hosts, resolve_blocking
 from gossipchat.cluster.wire.keyring import parse_key
+from gossipchat.server.config.event_filters import EventHandler
+from gossipchat.server.config.settings import NodeSettings
 
 _Strings = list[str | None]
 _Tags = dict[str, str | None]

@@ -25,11 +25,7 @@ from msgspec import Meta, Struct
 from gossipchat.base.system.processes import shell_command
 from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.cluster.member.config.options import HostPort
-from gossipchat.cluster.member.config.settings import (
-    ALL_INTERFACES,
-    NodeSettings,
-    is_loopback,
-)
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES, is_loopback
 from gossipchat.cluster.member.local_address import private_host
 from gossipchat.cluster.member.net.addresses import (
     Resolver,
@@ -43,6 +39,7 @@ from gossipchat.cluster.member.net.addresses import (
 from gossipchat.cluster.member.net.trust import is_private
 from gossipchat.cluster.member.protection import require_trusted_seed
 from gossipchat.cluster.member.state_files import StateFiles
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.data_files import ADVERTISE_FILE, LISTEN_FILE
 
 LOOPBACK_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")

@@ -5,34 +5,26 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.python import usage
 
 from gossipchat.base.errors import RefusedError, StorageError, UsageError
-from gossipchat.base.system.directories import (
-    DATA_DIR_ENV_VAR,
-    default_data_dir,
-)
+from gossipchat.base.system.directories import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.system.sockets import MAX_SOCKET_PATH_BYTES
-from gossipchat.chat.team.identity.handles import validate_handle
-from gossipchat.cluster.member.config.checks import parse_check
 from gossipchat.cluster.member.config.options import NodeOption, OptionGroup, parse_path
-from gossipchat.cluster.member.config.settings import (
-    ALL_INTERFACES,
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES
+from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.state_files import read_file
+from gossipchat.server.config.checks import parse_check
+from gossipchat.server.config.settings import (
     KEYED_OPTIONS,
     OPTIONS,
     TABLES,
     NodeSettings,
 )
-from gossipchat.cluster.member.net.config import ProxyConfig
-from gossipchat.cluster.member.state_files import read_file
 from gossipchat.server.data_files import SAVED_OPTIONS_FILE
-
-if TYPE_CHECKING:
-    pass
-
 
 CONFIG_OPTION = NodeOption(
     "config",
@@ -126,6 +118,9 @@ def build_settings(
         **values,
     )
     if settings.nick is not None:
+        # A node without chat loads nothing of it.
+        from gossipchat.chat.team.identity.handles import validate_handle
+
         validate_handle(settings.nick)
 
     path_length = len(os.fsencode(settings.socket))

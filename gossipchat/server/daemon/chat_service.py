@@ -8,8 +8,8 @@ from gossipchat.chat.node.services.team.new_server import NewServer
 from gossipchat.chat.node.services.team.services import TeamServices
 from gossipchat.chat.team.person import PersonKind
 from gossipchat.cluster.member.async_utils import CoalescedCall
-from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.saved_state import MemberStorage
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.next_steps import client_command, next_steps
 from gossipchat.server.daemon.service import MemberService
 from gossipchat.server.data_files import LOG_FILE
@@ -30,11 +30,17 @@ class ChatService(MemberService):
     _new_server: NewServer | None = None
 
     def _make_storage(self, settings: NodeSettings) -> MemberStorage:
-        self._storage = ChatStorage(settings, log_path=settings.data / LOG_FILE)
+        self._storage = ChatStorage(
+            settings, nick=settings.nick, log_path=settings.data / LOG_FILE
+        )
         return self._storage
 
     def _open_services(self) -> None:
-        node = ChatNode(self.member, self._storage)
+        node = ChatNode(
+            self.member,
+            self._storage,
+            allows_private_push=self.settings.allow_private_push,
+        )
         owner = OwnerServices(
             people=node.people,
             accounts=node.accounts,
@@ -64,10 +70,11 @@ class ChatService(MemberService):
             if member.key in team_of(member.peer).roster.servers:
                 member.resources.add_job(
                     node.servers.keep_announcing,
+                    self.settings.domain,
                     self._public_url,
                     node.push.failing_people,
                 )
-        elif member.settings.server:
+        elif self.settings.server:
             self._new_server = NewServer(member, self._restart)
 
     def _public_url(self) -> str | None:
@@ -80,7 +87,7 @@ class ChatService(MemberService):
 
     def _web_url_to_show(self) -> str:
         # Nobody opens a browser on a server, so its loopback address is of no use.
-        public_url = self._public_url() if self.member.settings.server else None
+        public_url = self._public_url() if self.settings.server else None
         return public_url or super()._web_url_to_show()
 
     def _show_next_step(self) -> None:
@@ -89,7 +96,7 @@ class ChatService(MemberService):
             self._show_server_code(self._new_server)
         elif node.people.table.get(node.people.owner).kind is PersonKind.SERVER:
             return
-        elif self.member.settings.log_format == "plain":
+        elif self.settings.log_format == "plain":
             self._greet()
         else:
             super()._show_next_step()
@@ -104,7 +111,7 @@ class ChatService(MemberService):
             self._show_sign_in_link()
         elif self.node.web_url is not None:
             # The output may be a log, so it must not contain the link's secret.
-            web = client_command(self.member.settings, "web", is_daemon=is_daemon)
+            web = client_command(self.settings, "web", is_daemon=is_daemon)
             show(f"To open the web UI, run: {web}")
         for line in next_steps(self.member, is_daemon=is_daemon):
             show(line)

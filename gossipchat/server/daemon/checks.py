@@ -18,11 +18,11 @@ from twisted.logger import Logger
 
 from gossipchat.base.status import CheckStatus
 from gossipchat.cluster.member.async_utils import deferred
-from gossipchat.cluster.member.config.checks import TagCheck
-from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.monitoring.log_events import escape_unprintable
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import TagsRequest
+from gossipchat.server.config.checks import TagCheck
+from gossipchat.server.config.settings import NodeSettings, settings_of
 from gossipchat.server.daemon.event_handlers import HandlerProcess, command_environment
 
 log = Logger()
@@ -85,7 +85,7 @@ class Checks:
     @deferred
     async def start(self) -> None:
         """Run the checks of a member that is about to start."""
-        settings = self._member.settings
+        settings = settings_of(self._member)
         if settings.checks:
             await self._apply(settings.checks, put=settings.all_tags, drop=())
 
@@ -98,7 +98,7 @@ class Checks:
         Raises:
             GossipChatError: The tags do not fit. Nothing has changed.
         """
-        old = self._member.settings
+        old = settings_of(self._member)
         changed = dict(sorted(new.all_tags.items() - old.all_tags.items()))
         for key in new.checks.keys() - old.checks.keys():
             # The tag may have been set or removed since the node started.

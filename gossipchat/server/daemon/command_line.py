@@ -1,7 +1,7 @@
 """
 Parse a node's command line, and describe it for ``--help``.
 
-The options are declared in ``gossipchat.cluster.member.config.settings``.
+The options are declared in ``gossipchat.server.config.settings``.
 """
 
 from __future__ import annotations
@@ -29,9 +29,7 @@ from gossipchat.base.system.directories import (
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.types import Address
 from gossipchat.cluster.member.config.options import NodeOption, OptionGroup, parse_path
-from gossipchat.cluster.member.config.settings import (
-    NodeSettings,
-)
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon import pid_file
 from gossipchat.server.daemon.build_settings import (
     COMMAND_LINE_OPTIONS,
@@ -215,7 +213,7 @@ class NodeOptions(usage.Options):
             return settings
 
         # Most nodes have no configuration file, and start sooner without the parsers.
-        from gossipchat.cluster.member.config.files import read_config_files
+        from gossipchat.server.config.files import read_config_files
 
         files = [Path(os.path.expanduser(path)) for path in as_list(config)]
         build = partial(build_settings, command_line)

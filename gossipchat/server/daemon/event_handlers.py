@@ -22,10 +22,10 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger
 
+from gossipchat.api.launch import CALLERS_ENV_VAR
 from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import MIB, MemoryCap, text_size
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
-from gossipchat.base.system.processes import CALLERS_ENV_VAR
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.changes import (
     MEMBER_EVENTS,
@@ -34,7 +34,6 @@ from gossipchat.cluster.member.changes import (
     MemberReaped,
     UserEvent,
 )
-from gossipchat.cluster.member.config.settings import EventHandler
 from gossipchat.cluster.member.monitoring.log_events import escape_unprintable
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.running import RunningMember
@@ -45,6 +44,8 @@ from gossipchat.cluster.requests.messages import (
     RequestOutcome,
     encode_reason,
 )
+from gossipchat.server.config.event_filters import EventHandler
+from gossipchat.server.config.settings import settings_of
 
 log = Logger()
 
@@ -145,7 +146,7 @@ class EventHandlers:
 
     def _handler_of_request(self, name: str) -> EventHandler | None:
         # A handler for every query, such as one that logs them, has no reply to give.
-        handlers = self._node.settings.event_handlers
+        handlers = settings_of(self._node).event_handlers
         return next((each for each in handlers if f"query:{name}" in each.types), None)
 
     def _concurrency_of(self, name: str) -> int | None:
@@ -223,7 +224,7 @@ class EventHandlers:
             )
 
     def _matching_handlers(self, event: HandlerEvent) -> list[EventHandler]:
-        handlers = self._node.settings.event_handlers
+        handlers = settings_of(self._node).event_handlers
         return [
             handler for handler in handlers if handler.matches(event.kind, event.name)
         ]

@@ -9,22 +9,18 @@ from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.directories import default_data_dir
 from gossipchat.base.system.processes import shell_command
 from gossipchat.base.types import Address
-from gossipchat.chat.node.machines import find_team
-from gossipchat.cluster.member.config.settings import (
-    ALL_INTERFACES,
-    NodeSettings,
-    is_loopback,
-)
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES, is_loopback
 from gossipchat.cluster.member.local_address import private_host
 from gossipchat.cluster.member.net.addresses import choose_advertise_address
 from gossipchat.cluster.member.net.trust import is_private
 from gossipchat.cluster.member.running import RunningMember
+from gossipchat.server.config.settings import NodeSettings, settings_of
 from gossipchat.server.daemon.auto_listen import may_be_remote
 
 
 def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
     """Say how to chat, how to watch the members, and what to run on the next host."""
-    settings = member.settings
+    settings = settings_of(member)
     lines = []
     if not settings.no_chat:
         where = "" if is_daemon else " in another terminal"
@@ -32,7 +28,7 @@ def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
         lines.append(f"To chat{where}, run: {chat}")
     watch = client_command(settings, "members --follow", is_daemon=is_daemon)
     lines.append(f"To watch the members, run: {watch}")
-    if find_team(member.peer) is not None:
+    if member.team_device is not None:
         invite = client_command(settings, "invite", is_daemon=is_daemon)
         lines.append(f"To add someone, an admin runs: {invite}")
     elif not is_loopback(member.bound.host):
@@ -61,7 +57,7 @@ def client_command(settings: NodeSettings, command: str, *, is_daemon: bool) -> 
 
 
 def _how_to_join(member: RunningMember, *, is_daemon: bool) -> str:
-    settings = member.settings
+    settings = settings_of(member)
     # This node may be behind NAT, whereas its seed is meant to be reachable.
     seeds = [str(Address(*seed)) for seed in settings.seeds if may_be_remote(seed[0])]
     usable = [seed for seed in seeds if seed in member.joining.seeds.answered]
@@ -88,7 +84,7 @@ def _how_to_join(member: RunningMember, *, is_daemon: bool) -> str:
 
 
 def _how_to_leave_loopback(member: RunningMember, *, is_daemon: bool) -> list[str]:
-    settings = member.settings
+    settings = settings_of(member)
     port = member.bound.port
     host = private_host(ALL_INTERFACES) if settings.is_keyless else None
     try:

@@ -26,7 +26,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
-from gossipchat.base.launch import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE
+from gossipchat.api.launch import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE
 from gossipchat.base.system.garbage_collection import end_node_startup
 from gossipchat.base.system.processes import restart_process
 from gossipchat.base.system.signals import (

@@ -6,10 +6,10 @@ from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.chat.node.datadir.team_files import newer_team_error, read_team
 from gossipchat.chat.team.roster.statements import RosterStatement, Team
 from gossipchat.chat.team.stored import StoredTeam
-from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.protection import Protection, former_protection
 from gossipchat.cluster.member.state_files import read_file, write_file
 from gossipchat.cluster.wire.keyring import KeyRing
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.data_files import SAVED_OPTIONS_FILE
 
 KEY_BYTES = 32

@@ -36,12 +36,11 @@ from gossipchat.base.system.data_files import KEYRING_FILE, DataFile, is_switch_
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.base.warnings import Problem
-from gossipchat.chat.node.machines import find_team
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.changes import Change, ChangeKind
 from gossipchat.cluster.member.config.settings import (
     ALL_INTERFACES,
-    NodeSettings,
+    MemberSettings,
     is_in_team,
     is_loopback,
 )
@@ -55,6 +54,7 @@ from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.saved_state import MemberFileStorage, MemberStorage
 from gossipchat.cluster.member.state_files import write_file
 from gossipchat.cluster.member.team import TeamMembership
+from gossipchat.server.config.settings import NodeSettings, settings_of
 from gossipchat.server.daemon.auto_listen import (
     ListenPlan,
     local_seed_advice,
@@ -145,6 +145,11 @@ class MemberService(Service):
         self._has_started = False
         self._is_stopping = False
 
+    @property
+    def settings(self) -> NodeSettings:
+        """The settings in effect, including any address that the node has chosen."""
+        return settings_of(self.member)
+
     # --- Starting ---------------------------------------------------------------------
 
     def setServiceParent(self, parent: Any) -> None:  # noqa: N802
@@ -179,13 +184,13 @@ class MemberService(Service):
 
     def _open_node(self) -> None:
         member = self.member
-        configured = member.settings
+        configured = self.settings
         self._prepare_data_dir()
         self._warn_of_ignored_settings(configured)
         is_waiting = self._process.awaits_team and not _has_cluster(configured)
         if is_waiting:
             member.settings = _without_network(configured)
-        member.settings.require_key()
+        self.settings.require_key()
         self._open_member(is_waiting=is_waiting)
         self._warn_if_open_to_local_users()
         self._warn_if_advertise_is_missing(configured)
@@ -194,7 +199,7 @@ class MemberService(Service):
 
     def _prepare_data_dir(self) -> None:
         member = self.member
-        settings = member.settings
+        settings = self.settings
         self._wait_for_data_dir()
         # The lock tells clients that the node is starting, so take it before waiting.
         member.lock_data_dir()
@@ -213,7 +218,7 @@ class MemberService(Service):
     def _open_member(self, *, is_waiting: bool) -> None:
         """Open the member, which may be waiting for a team, at the right address."""
         member = self.member
-        settings = member.settings
+        settings = self.settings
         address = Address(*settings.listen)
         plan = plan_listen_address(settings, member.files)
         if plan is None and is_waiting and settings.auto_listen:
@@ -232,7 +237,7 @@ class MemberService(Service):
         # Only a server or the device of a team needs the code for rosters.
         from gossipchat.server.daemon.server_mode import prepare_server
 
-        self.member.keyring = prepare_server(self.member.settings)
+        self.member.keyring = prepare_server(self.settings)
 
     def _save_server_options(self) -> None:
         from gossipchat.server.daemon.server_mode import save_server_options
@@ -247,7 +252,7 @@ class MemberService(Service):
         unless ``encrypt_key`` has itself changed to a key that the keyring lacks. That
         is how the operator of an agent revokes a key.
         """
-        settings = self.member.settings
+        settings = self.settings
         key = settings.initial_key
         if key is None:
             return
@@ -327,9 +332,9 @@ class MemberService(Service):
         Open the node at the address that was chosen in the absence of ``--listen``.
         """
         member = self.member
-        member.settings = replace(member.settings, listen=plan.address)
+        member.settings = replace(self.settings, listen=plan.address)
         advertise = None
-        if member.settings.advertise is not None:
+        if self.settings.advertise is not None:
             _, advertise = self._wait_for_addresses()
         member.open(
             plan.address,
@@ -339,11 +344,11 @@ class MemberService(Service):
             allow_other_port=plan.allow_other_port,
             seed_ips=plan.seed_ips,
         )
-        member.settings = replace(member.settings, listen=member.bound)
-        member.joining.seeds.advice = local_seed_advice(member.settings, plan)
+        member.settings = replace(self.settings, listen=member.bound)
+        member.joining.seeds.advice = local_seed_advice(self.settings, plan)
         is_fallback = member.bound.port != plan.address.port
         self._should_save_address = not (is_fallback and plan.is_established)
-        if self._should_save_address and find_team(member.peer) is not None:
+        if self._should_save_address and member.team_device is not None:
             # Invite codes contain the port, even before there is another member.
             save_listen_address(member.files, member.bound)
 
@@ -356,7 +361,7 @@ class MemberService(Service):
                 self._add_warning(PORT_CHANGED.problem(text))
             else:
                 self._warn_at_startup(text)
-        if member.settings.lacks_key:
+        if self.settings.lacks_key:
             text = (
                 f"listening on {member.bound} without an encryption key, so anyone on"
                 " this host's private network can join the cluster, read and write its"
@@ -369,7 +374,7 @@ class MemberService(Service):
         trust = self.member.transport.trust
         is_unguarded = not trust.trusts_everyone and trust.users is None
         # A node that is open to the whole network has already given a stronger warning.
-        if is_unguarded and not self.member.settings.lacks_key:
+        if is_unguarded and not self.settings.lacks_key:
             self._warn_at_startup(
                 "other users of this computer can join this node until it has a team"
                 " or a key"
@@ -389,7 +394,7 @@ class MemberService(Service):
         self._startup_warnings.append(text)
 
     def _wait_for_data_dir(self) -> None:
-        data_dir = self.member.settings.data
+        data_dir = self.settings.data
         if not os.path.exists(data_dir / DATA_DIR_LOCK):
             # Only a node's first start needs this module.
             from gossipchat.server.autostart import require_mounted
@@ -398,7 +403,7 @@ class MemberService(Service):
 
     def _wait_for_addresses(self) -> tuple[Address, Address | None]:
         """Resolve the listen and advertise addresses, once the host has them."""
-        settings = self.member.settings
+        settings = self.settings
         guess = partial(guess_address, settings)
         return self._wait_for(
             "the network",
@@ -449,7 +454,7 @@ class MemberService(Service):
         self._checks.start()
         self._start_services()
         endpoints = (
-            f"api={member.settings.socket} irc={member.frontends['irc']}"
+            f"api={self.settings.socket} irc={member.frontends['irc']}"
             f" web={self._web_url_to_show()}"
         )
         self._process.ready(f"{member.name} {member.address}", endpoints)
@@ -505,11 +510,11 @@ class MemberService(Service):
             log.error("configuration not reloaded: {error}", error=str(exc))
             return
 
-        if new.auto_listen and member.settings.auto_listen:
-            new = replace(new, listen=member.settings.listen)
+        if new.auto_listen and self.settings.auto_listen:
+            new = replace(new, listen=self.settings.listen)
         member.log.level = new.log_level
         member.settings = replace(
-            member.settings,
+            self.settings,
             tags=new.tags,
             checks=new.checks,
             event_handlers=new.event_handlers,
@@ -521,7 +526,7 @@ class MemberService(Service):
             setting.name
             for setting in fields(new)
             if setting.compare
-            and getattr(new, setting.name) != getattr(member.settings, setting.name)
+            and getattr(new, setting.name) != getattr(self.settings, setting.name)
         ]
         if unapplied:
             log.warn(
@@ -534,7 +539,7 @@ class MemberService(Service):
         if self._should_save_address and self._is_other_member_joining(event):
             self._should_save_address = False
             save_listen_address(self.member.files, self.member.bound)
-        if self.member.settings.event_handlers:
+        if self.settings.event_handlers:
             self._event_handlers.handle_event(event)
 
     def _is_other_member_joining(self, event: object) -> bool:
@@ -560,7 +565,7 @@ class MemberService(Service):
             await self.member.leave()
         # Start no more event handlers. Do not wait for a running one either, because it
         # may be the one that requested this shutdown.
-        self.member.settings = replace(self.member.settings, event_handlers=())
+        self.member.settings = replace(self.settings, event_handlers=())
         for frontend in reversed(self._frontends):
             with log.failuresHandled("error while stopping a frontend"):
                 await maybeDeferred(frontend.stopService)
@@ -573,7 +578,7 @@ class MemberService(Service):
         # Only a node that stops when it is idle needs this module.
         from gossipchat.server.autostart import login_item
 
-        if os.path.exists(login_item(self.member.settings.data).path):
+        if os.path.exists(login_item(self.settings.data).path):
             return True
         return self._team_services is not None and self._team_services.is_in_use
 
@@ -620,7 +625,7 @@ async def wait_until_idle(
         idle_seconds = 0 if is_in_use() else idle_seconds + 1
 
 
-def _open_team(settings: NodeSettings, key: Ed25519PrivateKey) -> TeamMembership:
+def _open_team(settings: MemberSettings, key: Ed25519PrivateKey) -> TeamMembership:
     # Only the device of a team needs the code for rosters and admission.
     from gossipchat.chat.node.team_device import TeamDevice
 

@@ -19,7 +19,6 @@ from gossipchat.cluster.member.changes import (
     MemberReaped,
     UserEvent,
 )
-from gossipchat.cluster.member.config.settings import is_event_type, matches_event
 from gossipchat.cluster.member.monitoring.log_events import LogLine
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import Member, QueryReceived, QueryReply
@@ -27,6 +26,9 @@ from gossipchat.cluster.membership.serf.patterns import search_regex
 from gossipchat.cluster.membership.serf.queries import PING_QUERY
 from gossipchat.cluster.wire.keyring import parse_key
 from gossipchat.server.api.turns import Pacer
+from gossipchat.server.config.event_filters import is_event_type, matches_event
+from gossipchat.server.config.settings import settings_of
+from gossipchat.server.node_info import describe_node
 from gossipchat.server.serf_rpc import protocol
 from gossipchat.server.serf_rpc.output import RpcOutput
 from gossipchat.server.serf_rpc.protocol import RpcRequest, encode_response
@@ -143,10 +145,10 @@ class RpcSession:
         return [encode_response(request.seq, body)]
 
     async def _stats(self, request: RpcRequest) -> Response:
-        info = self._node.health.info()
+        info = describe_node(self._node)
         info["event_handlers"] = {
             event_type if ":" in event_type else f"{event_type}:": handler.command
-            for handler in self._node.settings.event_handlers
+            for handler in settings_of(self._node).event_handlers
             for event_type in handler.types
         }
         body = {

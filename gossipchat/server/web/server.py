@@ -43,6 +43,7 @@ from gossipchat.cluster.member.net.addresses import (
 )
 from gossipchat.cluster.member.net.listening import bound_address, listening_reactor
 from gossipchat.cluster.member.net.reactor import INodeReactor
+from gossipchat.server.config.settings import settings_of
 from gossipchat.server.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.listening import (
@@ -302,7 +303,7 @@ class WebFrontend(Service):
         member = self._node.member
         remote_host = _address_for_others(address.host)
         if member.settings.server and address.host in WILDCARD_ADDRESSES:
-            remote_host = member.settings.domain or member.address.host
+            remote_host = settings_of(member).domain or member.address.host
         remote_url = _url("https", remote_host, address.port)
         if address.host in WILDCARD_ADDRESSES or is_loopback(address.host):
             local_host = WILDCARD_ADDRESSES.get(address.host, address.host)

@@ -31,6 +31,7 @@ from gossipchat.base.errors import (
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.alerts.webhooks import URL_PATH, Webhook
+from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.cluster.member.async_utils import Wakeup
 from gossipchat.server.api.turns import Pacer
 from gossipchat.server.http import send_response, send_text
@@ -96,7 +97,9 @@ class WebhookRoutes:
         self._waiting = 0
         self._parsing = DeferredLock()
         self._in_thread = node.member.transport.in_thread
-        self._max_text_bytes = node.member.settings.config_for("chat").max_text_bytes
+        self._max_text_bytes = node.member.settings.config_for(
+            ChatConfig
+        ).max_text_bytes
 
     def receive(self, request: Any, slot: Slot) -> None:
         """Read a request's body, and answer ``ok`` once its alert is on disk."""

@@ -1,4 +1,4 @@
-"""The cluster runs from a copy of the package that has none of the chat."""
+"""The cluster runs from a copy of the package that has none of the higher layers."""
 
 import shutil
 import subprocess
@@ -11,14 +11,14 @@ import gossipchat
 
 pytestmark = pytest.mark.processes
 
-CLUSTER_DIRECTORIES = ("base", "gossip", "member", "library")
+CLUSTER_DIRECTORIES = ("base", "cluster", "library")
 
 WORKER = """
 import sys
 from gossipchat import Cluster
 
 name, seed = sys.argv[1:]
-with Cluster(seeds=[seed], name=name) as cluster:
+with Cluster(seeds=[seed], name=name, tags={"role": "worker"}) as cluster:
     store = cluster.kv(timeout=60, require=["color"])
     cluster.answer("color", lambda query: store.get("color"))
     print("ready", flush=True)
@@ -32,6 +32,7 @@ from subprocess import PIPE, Popen
 from gossipchat import Cluster
 
 assert find_spec("gossipchat.chat") is None
+WORKER = {"role": "worker"}
 
 def start_worker(name):
     command = [sys.executable, "worker.py", name, str(cluster.address)]
@@ -54,12 +55,13 @@ with Cluster(name="anna", data="anna") as cluster:
         print(*(reply.payload.decode() for reply in replies if reply.payload))
         cleo.kill()
         wait_for_status("cleo", "dead")
+        print(cluster.request("color", b"", key="job", tags=WORKER, timeout=60))
         print(cluster.status().name)
         assert "gossipchat_" in cluster.metrics()
 """
 
 
-def test_members_join_share_a_key_answer_a_query_and_detect_a_crash(
+def test_members_join_share_a_key_answer_a_query_and_reroute_after_a_crash(
     tmp_path: Path,
 ) -> None:
     package = Path(gossipchat.__file__).parent
@@ -87,5 +89,6 @@ def test_members_join_share_a_key_answer_a_query_and_detect_a_crash(
         "cleo alive",
         "green green",
         "cleo dead",
+        "b'green'",
         "anna",
     ]

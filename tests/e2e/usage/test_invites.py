@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from gossipchat.base.launch import IDLE_TIMEOUT_VARIABLE
+from gossipchat.api.launch import IDLE_TIMEOUT_VARIABLE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from testbed.lab import NO_FRONTENDS, Lab, child_pids
 from testbed.lab.invites import found_team, invite, start_alone

@@ -11,6 +11,7 @@ from collections import Counter
 import click
 
 from gossipchat.api import schema
+from gossipchat.api.launch import CALLERS_ENV_VAR
 from gossipchat.api.releases import Feature, lacks
 from gossipchat.apps.cli.completion import complete_members
 from gossipchat.apps.cli.group import Section, command
@@ -18,7 +19,6 @@ from gossipchat.apps.cli.output import print_bytes, print_json, print_line
 from gossipchat.apps.cli.parameters import follow_option, parse_pairs
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError, TooLargeError
-from gossipchat.base.system.processes import CALLERS_ENV_VAR
 from gossipchat.client.connection import RESPONSE_TIMEOUT
 from gossipchat.client.formatting.cluster import format_event, format_query_reply
 from gossipchat.client.formatting.text import escape_controls

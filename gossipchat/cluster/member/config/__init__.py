@@ -1,1 +1,1 @@
-"""Turn a command line and a configuration file into a node's settings."""
+"""A member's settings, and how those that are options of a node are declared."""

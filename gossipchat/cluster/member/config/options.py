@@ -1,15 +1,13 @@
 """
 How a node option is declared, and the parsers for the values of options.
 
-Each option is a field of ``NodeSettings``. The command line, ``--help``, the keys of
-the configuration file and the reference page are all derived from those fields.
+Each option is a field of ``MemberSettings`` or of a subclass. The command line,
+``--help``, the keys of the configuration file and the reference page are all derived
+from those fields.
 """
 
-import ipaddress
 import os
-import re
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -17,12 +15,6 @@ from pathlib import Path
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import split_host_port
 from gossipchat.cluster.member.net.config import ProxyConfig
-
-DEFAULT_RPC_PORT = 7373
-
-WEB_URL = re.compile(r"https://(?P<host>[\w.:\[\]-]+)(?P<path>/[\w./~-]*)?", re.ASCII)
-
-DOMAIN_NAME = re.compile(r"([a-z0-9][a-z0-9-]*\.)*[a-z][a-z0-9-]*")
 
 HostPort = tuple[str, int]
 """A host name or IP address, and a port."""
@@ -113,76 +105,12 @@ def parse_address(name: str, text: str) -> HostPort:
         raise UsageError(f"--{name} {exc}") from None
 
 
-def parse_rpc_address(name: str, text: str) -> HostPort:
-    """Parse ``HOST[:PORT]``, with Serf's RPC port as the default."""
-    host, port = parse_address(name, text)
-    return host, port if text.endswith(f":{port}") else DEFAULT_RPC_PORT
-
-
-def parse_token(name: str, text: str) -> str:
-    """Accept a secret that is not empty."""
-    # An unset shell variable must not silently turn authentication off.
-    if not text:
-        raise UsageError(f"--{name} is empty; expected a token")
-    return text
-
-
 def parse_path(name: str, text: str) -> Path:
     """Make a path absolute."""
     # An unset shell variable must not silently select the working directory.
     if not text:
         raise UsageError(f"--{name} is empty; expected a path")
     return Path(os.path.abspath(os.path.expanduser(text)))
-
-
-def parse_endpoint(name: str, text: str) -> str:
-    """Accept a Twisted server endpoint, or ``none``."""
-    if text != "none" and not text.startswith(("tcp:", "ssl:")):
-        raise UsageError(
-            f"--{name} {text}: expected an endpoint such as tcp:8080, or none"
-        )
-    # Twisted needs the colons of an IPv6 address escaped, which a variable such as
-    # Kubernetes's $(POD_IP) cannot do.
-    endpoint, separator, interface = text.partition(":interface=")
-    with suppress(ValueError):
-        ipaddress.IPv6Address(interface)
-        return endpoint + separator + interface.replace(":", r"\:")
-    return text
-
-
-def parse_web_url(name: str, text: str) -> str:
-    """Normalize an HTTPS address."""
-    match = WEB_URL.fullmatch(text)
-    if match is None:
-        raise UsageError(
-            f"--{name} {text}: expected an HTTPS address such as"
-            " https://chat.example.com/"
-        )
-    # Browsers normalize their Origin header in the same way.
-    host = match["host"].lower().removesuffix(":443")
-    return f"https://{host}{(match['path'] or '').rstrip('/')}/"
-
-
-def parse_domain(name: str, text: str) -> str:
-    """Normalize a DNS name or an IP address to the form that a certificate has."""
-    with suppress(ValueError):
-        return str(ipaddress.ip_address(text))
-    domain = text.lower().removesuffix(".")
-    if not DOMAIN_NAME.fullmatch(domain):
-        raise UsageError(
-            f"--{name} {text}: expected a name such as chat.example.com, without a"
-            " scheme or a port; write an international name in its xn-- form"
-        )
-    return domain
-
-
-def parse_https_url(name: str, text: str) -> str:
-    """Accept an HTTPS address as it is written."""
-    if not WEB_URL.fullmatch(text):
-        raise UsageError(
-            f"--{name} {text}: expected an address such as https://HOST/dir"
-        )
-    return text
 
 
 def parse_proxy(name: str, text: str) -> ProxyConfig | None:

@@ -1,47 +1,39 @@
 """
-A node's validated settings, from its command line and configuration file.
+A member's validated settings, from a program's arguments or a node's options.
 
-A node option is a field of ``NodeSettings`` with a ``NodeOption``. A setting for one of
-the packages in ``TABLES`` is a field of the dataclass in that package's ``config``.
+An option is a field of ``MemberSettings`` with a ``NodeOption``. A tunable setting is a
+field of one of the classes in ``MEMBER_TABLES``.
 """
 
 import ipaddress
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from importlib import import_module
 from pathlib import Path
-from typing import Any, NamedTuple, Self, get_type_hints
+from typing import Any, TypeVar, get_type_hints
 
-from gossipchat.base.errors import ConfigError, RefusedError, UsageError
+from gossipchat.base.errors import ConfigError, UsageError
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.log_levels import log_level
 from gossipchat.base.system.data_files import HAD_KEY_FILE, KEYRING_FILE, TEAM_DIRECTORY
-from gossipchat.base.system.directories import API_FILE_NAME, command_for
 from gossipchat.base.system.files import path_exists
-from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import DEFAULT_PORT
-from gossipchat.cluster.member.config.checks import DEFAULT_TAG_VALUE, TagCheck
+from gossipchat.cluster.kv.config import KvConfig
 from gossipchat.cluster.member.config.options import (
     HostPort,
     NodeOption,
     OptionGroup,
     parse_address,
-    parse_domain,
-    parse_endpoint,
-    parse_https_url,
     parse_pair,
     parse_path,
     parse_proxy,
-    parse_rpc_address,
     parse_seconds,
-    parse_token,
-    parse_web_url,
     parse_yes_no,
 )
-from gossipchat.cluster.member.net.config import ProxyConfig
+from gossipchat.cluster.member.net.config import NetConfig, ProxyConfig
+from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.identity import MAX_NAME_BYTES, is_reserved_tag
+from gossipchat.cluster.replication.config import ReplicationConfig
 from gossipchat.cluster.routing.events import Reachable
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
@@ -52,95 +44,29 @@ DEFAULT_GRACE = 8.0
 
 MAX_GRACE = 86_400
 
-LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
+DEFAULT_TAG_VALUE = "ok"
+"""The value of a checked tag to which ``--tag`` gives none."""
 
-TABLES = {
-    "membership": "gossipchat.cluster.membership",
-    "replication": "gossipchat.cluster.replication",
-    "kv": "gossipchat.cluster.kv",
-    "chat": "gossipchat.chat.protocol",
-    "retention": "gossipchat.chat.storage",
-    "files": "gossipchat.chat.files",
-    "net": "gossipchat.cluster.member.net",
+MEMBER_TABLES: Mapping[str, type] = {
+    "membership": MembershipConfig,
+    "replication": ReplicationConfig,
+    "kv": KvConfig,
+    "net": NetConfig,
 }
-"""The configuration file's tables of tunable settings, and the package of each.
-Users can set the fields of that package's config class that declare a minimum value.
-The other fields exist for tests and benchmarks."""
+"""The tables of tunable settings, and the class of each, which is named after it. Users
+can set the fields that declare a minimum value. The others exist for tests and
+benchmarks."""
 
-KEYED_OPTIONS = ("tag", "check")
-"""The options of the form ``KEY=VALUE``, which are tables in the configuration file."""
-
-CHAT_TABLES = ("chat", "retention", "files")
-"""The tables that a node without chat does not read."""
-
-EVENT_TYPES = (
-    "member-join",
-    "member-leave",
-    "member-failed",
-    "member-update",
-    "member-reap",
-    "user",
-    "query",
-    "*",
-)
+Config = TypeVar("Config")
 
 _TYPE_DESCRIPTIONS = {bool: "true or false", int: "an integer", float: "a number"}
 
 
-def is_event_type(name: str) -> bool:
-    """Return whether a name, such as ``user:deploy``, is valid in an event filter."""
-    return name in EVENT_TYPES or name.startswith(("user:", "query:"))
-
-
-def matches_event(types: Iterable[str], kind: str, name: str) -> bool:
-    """Return whether an event filter selects an event of the given type and name."""
-    return not {"*", kind, f"{kind}:", f"{kind}:{name}"}.isdisjoint(types)
-
-
-class EventHandler(NamedTuple):
-    """A shell command, and the types of event that it runs for."""
-
-    types: tuple[str, ...]
-    command: str
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """
-        Parse Serf's ``[TYPE,...=]COMMAND`` syntax.
-
-        Raises:
-            UsageError: An event type is unknown, or the command is invalid.
-        """
-        if "=" in text:
-            type_list, _, command = text.partition("=")
-        else:
-            type_list = "*"
-            command = text
-        types = tuple(name.strip() or "*" for name in type_list.split(","))
-        for name in types:
-            if not is_event_type(name):
-                raise UsageError(
-                    f"--event-handler: unknown event type {name!r}; expected one of"
-                    f" user:NAME, query:NAME, {', '.join(EVENT_TYPES)}. If the command"
-                    " contains '=', put a type in front of it, such as '*='"
-                )
-        if not command.strip() or "\0" in command:
-            raise UsageError(f"--event-handler {text!r}: expected [TYPE=]COMMAND")
-        return cls(types=types, command=command)
-
-    def matches(self, kind: str, name: str) -> bool:
-        """Return whether this handler runs for an event of the given type and name."""
-        return matches_event(self.types, kind, name)
-
-    def __str__(self) -> str:
-        return f"{','.join(self.types)}={self.command}"
-
-
 @dataclass(frozen=True)
-class NodeSettings:
+class MemberSettings:
     """
-    The settings of one node.
+    The settings of one member.
 
     Paths must be absolute.
 
@@ -312,149 +238,6 @@ class NodeSettings:
             " single spaces.",
         ).as_metadata(),
     )
-    nick: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "nick",
-            OptionGroup.IDENTITY,
-            help="Your nick in the chat.",
-            argument="NICK",
-            default="your current nick; [at first](../explanation/people.md"
-            "#the-default-nick) the node's name, or in a team your login name",
-            details="It must consist of 1 to 32 visible characters, cannot contain a"
-            " space, a comma or any of `! @ * ? ~`, and cannot start with any"
-            " of `# & :`. The option takes effect only if its value differs"
-            " from the one at the previous start, so a restart does not undo a"
-            " change of nick.",
-        ).as_metadata(),
-    )
-    irc: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "irc",
-            OptionGroup.CLIENTS,
-            help="Where to serve [IRC clients](../how-to/use-irc.md).",
-            argument="ENDPOINT",
-            parse=parse_endpoint,
-            default="closed until an IRC password exists, and then `tcp:6667`, or a"
-            " free port if that is in use",
-        ).as_metadata(),
-    )
-    web: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "web",
-            OptionGroup.CLIENTS,
-            help="Where to serve the [web UI](../how-to/use-the-web-ui.md). Browsers on"
-            " other devices get HTTPS with a self-signed certificate.",
-            argument="ENDPOINT",
-            parse=parse_endpoint,
-            default="the same port as before. At first `tcp:8080`, or a free port if"
-            " that is in use",
-        ).as_metadata(),
-    )
-    web_url: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "web-url",
-            OptionGroup.CLIENTS,
-            help="The public HTTPS address of the web UI behind a reverse"
-            " [proxy](../how-to/sign-in-from-other-devices.md#use-a-real-certificate)."
-            " Sign-in links use it.",
-            argument="URL",
-            parse=parse_web_url,
-        ).as_metadata(),
-    )
-    allow_private_push: bool = field(
-        default=False,
-        metadata=NodeOption(
-            "allow-private-push",
-            OptionGroup.CLIENTS,
-            help="Send [notifications](../how-to/get-notifications.md) to push services"
-            " at private addresses too. Anyone who can sign in can then make the node"
-            " send HTTPS requests into its own network.",
-        ).as_metadata(),
-    )
-    socket_group: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "socket-group",
-            OptionGroup.CLIENTS,
-            help="Give this Unix group access to the API socket. Its members can run"
-            " every command, so they can also read the cluster key and direct"
-            " messages.",
-            argument="GROUP",
-        ).as_metadata(),
-    )
-    server: bool = field(
-        default=False,
-        metadata=NodeOption(
-            "server",
-            OptionGroup.SERVER,
-            help="Run as a team's [server](../how-to/add-a-server.md), as `gossipchat"
-            " server run` does. A server remembers its command-line options.",
-            details="It does not remember `--data`, `--rpc-addr`, secrets and options"
-            " that can be repeated, except `--config`. To forget the others, delete"
-            " `options.json` in the data directory. The defaults change to `--listen"
-            " [::]:7946 --irc none` (`0.0.0.0` if one socket cannot serve both IP"
-            " versions), and the web UI is served on port 443, or on a free port if"
-            " that one cannot be used.",
-        ).as_metadata(),
-    )
-    domain: str | None = field(
-        default=None,
-        metadata=NodeOption(
-            "domain",
-            OptionGroup.SERVER,
-            help="The server's DNS name, for its links and its"
-            " [certificate](../how-to/add-a-server.md#get-a-certificate).",
-            argument="NAME",
-            parse=parse_domain,
-            default="none, so that the advertised IP address is used",
-        ).as_metadata(),
-    )
-    accept_terms: bool = field(
-        default=False,
-        metadata=NodeOption(
-            "accept-terms",
-            OptionGroup.SERVER,
-            help="Agree to the certificate authority's terms of service. Without this,"
-            " `gossipchat server run` asks on a terminal, and otherwise requests no"
-            " certificate.",
-        ).as_metadata(),
-    )
-    acme_directory: str = field(
-        default=LETS_ENCRYPT,
-        metadata=NodeOption(
-            "acme-directory",
-            OptionGroup.SERVER,
-            help="The ACME directory of the certificate authority. If this host does"
-            " not trust its HTTPS certificate, set `$REQUESTS_CA_BUNDLE`.",
-            argument="URL",
-            parse=parse_https_url,
-            default="that of Let's Encrypt",
-        ).as_metadata(),
-    )
-    no_certificate: bool = field(
-        default=False,
-        metadata=NodeOption(
-            "no-certificate",
-            OptionGroup.SERVER,
-            help="Do not request a certificate, and do not warn about that. The web UI"
-            " then uses `web.pem` in the data directory, which is self-signed unless"
-            " you replace it.",
-        ).as_metadata(),
-    )
-    no_chat: bool = field(
-        default=False,
-        metadata=NodeOption(
-            "no-chat",
-            OptionGroup.SERF,
-            help="Take part in the cluster, but not in the chat. The node stores no"
-            " messages or files, forwards no messages, not even as a relay, and rejects"
-            " chat commands. In a team, each restart cancels its open invites.",
-        ).as_metadata(),
-    )
     tags: Mapping[str, str] = field(
         default_factory=dict,
         metadata=NodeOption(
@@ -463,28 +246,6 @@ class NodeSettings:
             help="Set a tag that other members can see and filter by.",
             argument="KEY=VALUE",
             parse=parse_pair,
-            is_repeatable=True,
-        ).as_metadata(),
-    )
-    checks: Mapping[str, TagCheck] = field(
-        default_factory=dict,
-        metadata=NodeOption(
-            "check",
-            OptionGroup.SERF,
-            help="Advertise the tag KEY only [while a command succeeds](#checks).",
-            argument="KEY=COMMAND",
-            parse=parse_pair,
-            is_repeatable=True,
-        ).as_metadata(),
-    )
-    event_handlers: tuple[EventHandler, ...] = field(
-        default=(),
-        metadata=NodeOption(
-            "event-handler",
-            OptionGroup.SERF,
-            help="Run a shell command on [cluster events or queries](#event-handlers).",
-            argument="[TYPE=]COMMAND",
-            parse=lambda _, text: EventHandler.parse(text),
             is_repeatable=True,
         ).as_metadata(),
     )
@@ -497,146 +258,72 @@ class NodeSettings:
             " the node joined, or while it was down.",
         ).as_metadata(),
     )
-    rpc_addr: HostPort | None = field(
-        default=None,
-        metadata=NodeOption(
-            "rpc-addr",
-            OptionGroup.SERF,
-            help="Serve Serf's"
-            " [RPC](../how-to/migrate-from-serf.md#keep-your-configuration-and-scripts)"
-            " protocol at this address, for the `serf` command and its client"
-            " libraries. The default port is 7373.",
-            argument="HOST:PORT",
-            parse=parse_rpc_address,
-            details="The connection is not encrypted. A client can read the cluster"
-            " key, send events and stop the node, but cannot use the chat.",
-        ).as_metadata(),
-    )
-    rpc_auth: str | None = field(
-        default=None,
-        repr=False,
-        metadata=NodeOption(
-            "rpc-auth",
-            OptionGroup.SERF,
-            help="The token that RPC clients must present. Set it in the configuration"
-            " file to keep it out of the process list.",
-            argument="TOKEN",
-            parse=parse_token,
-            details="It is required unless `--rpc-addr` is a loopback address. Without"
-            " it, other users of this computer are admitted, unless the node [belongs"
-            " to its user](#on-loopback-it-belongs-to-its-user).",
-            is_secret=True,
-        ).as_metadata(),
-    )
-    log_level: str = field(
-        default="info",
-        metadata=NodeOption(
-            "log-level",
-            OptionGroup.MONITORING,
-            help="The least severe level to log: `debug`, `info`, `warn` or `error`.",
-            argument="LEVEL",
-            parse=lambda _, text: log_level(text),
-            default="`info`",
-        ).as_metadata(),
-    )
-    log_format: str = field(
-        default="text",
-        metadata=NodeOption(
-            "log-format",
-            OptionGroup.MONITORING,
-            help="The format of log lines.",
-            choices=("text", "json", "plain"),
-            default="`text`",
-            details="With `json`, each line is an object with the fields `time`,"
-            " `level` and `message`. `plain` is for a person, as in `make run`: it says"
-            " how to start chatting, and leaves out Twisted's routine messages.",
-        ).as_metadata(),
-    )
-    metrics: str = field(
-        default="none",
-        metadata=NodeOption(
-            "metrics",
-            OptionGroup.MONITORING,
-            help="Where to serve [metrics](../how-to/monitor.md) and health probes"
-            " (`/metrics`, `/livez` and `/readyz`), for example `tcp:9746`.",
-            argument="ENDPOINT",
-            parse=parse_endpoint,
-            default="`none`",
-        ).as_metadata(),
-    )
 
     # The remaining fields are not options.
-    auto_listen: bool = field(default=False, compare=False)
-    """Whether ``listen`` is only the default, which the service may replace. See
-    ``gossipchat.server.daemon.auto_listen``."""
-    server_options: Mapping[str, Any] = field(default_factory=dict, compare=False)
-    """The options that a server saves for its next start, as they were written."""
-    command_line: tuple[str, ...] = field(default=(), compare=False, repr=False)
-    """The options other than ``--data`` that start this node from any directory."""
+    server: bool = False
+    """Whether the member is a team's server, or is waiting to become one."""
     initial_key: bytes | None = field(default=None, repr=False)
     """A Serf agent's ``encrypt_key``, from which a missing keyring is created."""
     tags_file: Path | None = None
     """A Serf agent's ``tags_file``, in which changes to ``tags`` are saved."""
     replaces_agent: bool = False
     """Whether the settings come from a Serf agent's configuration."""
-    is_main_node: bool = False
-    """Whether the node uses the user's standard data directory."""
     is_library: bool = False
     """Whether a program embeds the member, so that advice must name its arguments."""
-    unsupported_keys: tuple[str, ...] = field(default=(), compare=False)
-    """The keys of a Serf agent's configuration that have been ignored."""
     overrides: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     """Settings that override the profile's defaults, by table and then by name."""
+    other_tables: Callable[[], Mapping[str, type]] = field(
+        default=dict, compare=False, repr=False
+    )
+    """Loads the tables of the higher layers, if ``overrides`` has any of those."""
 
     def __post_init__(self) -> None:
-        for field_name, option in OPTIONS.items():
-            _check_option(option, getattr(self, field_name))
+        for setting in fields(self):
+            if setting.metadata:
+                _check_option(setting.metadata["option"], getattr(self, setting.name))
         if self.name is not None:
             _check_name(self.name)
         _check_label(self.label)
         if not 0 <= self.grace <= MAX_GRACE:
             requirement = f"must be from 0 to {MAX_GRACE:,} seconds"
             raise ConfigError("grace", self.grace, requirement)
-        self._check_server()
-        if IS_WINDOWS:
-            self._check_windows_support()
         check_tags(self.all_tags)
         for table in self.overrides:
-            self.config_for(table)
+            self.config_for(MEMBER_TABLES.get(table) or self._other_table(table))
 
-    def _check_server(self) -> None:
-        conflicts = (self.no_chat, self.open, self.keyring, self.initial_key, self.nick)
-        if self.server and any(conflicts):
+    def _other_table(self, table: str) -> type:
+        tables = {**MEMBER_TABLES, **self.other_tables()}
+        if table not in tables:
             raise UsageError(
-                "a server stores a team's chat, uses the team's keys and has no nick,"
-                " so it cannot have --no-chat, --open, --keyring or --nick"
+                f"unknown table [{table}]; expected one of {', '.join(tables)}"
             )
+        return tables[table]
 
-    def _check_windows_support(self) -> None:
-        if self.event_handlers:
-            raise UsageError("event handlers are not supported on Windows")
-        if self.checks:
-            raise UsageError("checks are not supported on Windows")
-        if self.socket_group is not None:
-            raise UsageError("--socket-group is not supported on Windows")
-
-    def config_for(self, table: str) -> Any:
+    def config_for(self, config_class: type[Config]) -> Config:
         """
-        Build a package's config object from the profile's defaults and the overrides.
-
-        Args:
-            table: One of ``TABLES``.
+        Build a table's config object from the profile's defaults and the overrides.
 
         Raises:
             UsageError: An override is unknown, has the wrong type or is out of range.
         """
-        config_class = table_config(table)
+        table = config_class.__name__.removesuffix("Config").lower()
         overrides = self.overrides.get(table, {})
         for name, value in overrides.items():
             _check_override(config_class, table, name, value)
         # A config class has a constructor for each profile that changes its defaults.
-        make_defaults = getattr(config_class, self.profile, config_class)
-        return replace(make_defaults(), **overrides)
+        make_defaults: Any = getattr(config_class, self.profile, config_class)
+        config: Config = replace(make_defaults(), **overrides)
+        return config
+
+    @property
+    def checked_tags(self) -> Collection[str]:
+        """The tags that are withheld until the node has run their checks."""
+        return ()
+
+    @property
+    def all_tags(self) -> dict[str, str]:
+        """The tags that the member has while all of its checks pass."""
+        return {**dict.fromkeys(self.checked_tags, DEFAULT_TAG_VALUE), **self.tags}
 
     @property
     def data(self) -> Path:
@@ -646,11 +333,6 @@ class NodeSettings:
         return self.data_dir
 
     @property
-    def all_tags(self) -> dict[str, str]:
-        """The tags that the node has while all of its checks pass."""
-        return {**dict.fromkeys(self.checks, DEFAULT_TAG_VALUE), **self.tags}
-
-    @property
     def reachability(self) -> Reachable:
         """
         The ``--reachable`` option. ``auto`` means ``yes`` if ``--advertise`` is set.
@@ -658,11 +340,6 @@ class NodeSettings:
         if self.reachable == "auto" and self.advertise is not None:
             return Reachable.YES
         return Reachable(self.reachable)
-
-    @property
-    def socket(self) -> Path:
-        """The path of the Unix socket that serves the client API."""
-        return self.data / API_FILE_NAME
 
     @property
     def keyring_file(self) -> Path | None:
@@ -691,13 +368,6 @@ class NodeSettings:
         return self.discover
 
     @property
-    def wants_certificate(self) -> bool:
-        """Whether the node is a server whose web UI should get its own certificate."""
-        has_other_tls = self.web_url or (self.web or "").startswith("ssl:")
-        is_declined = self.no_certificate or self.web == "none" or has_other_tls
-        return self.server and not is_declined
-
-    @property
     def is_keyless(self) -> bool:
         """Whether the node would run with neither a key nor ``--open``."""
         if self.was_protected:
@@ -710,58 +380,6 @@ class NodeSettings:
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
         return self.is_keyless and not is_loopback(self.listen[0])
-
-    def ignored_settings(self) -> list[str]:
-        """Return a warning for each setting that another one makes ineffective."""
-        web = {"--web-url": self.web_url}
-        chat = {
-            "--nick": self.nick,
-            "--irc": self.irc not in (None, "none"),
-            "--web": self.web not in (None, "none"),
-            **{f"[{table}]": self.overrides.get(table) for table in CHAT_TABLES},
-        }
-        acme = {
-            "--accept-terms": self.accept_terms,
-            "--acme-directory": self.acme_directory != LETS_ENCRYPT,
-        }
-        server = {"--domain": self.domain, "--no-certificate": self.no_certificate}
-        rules: list[tuple[str, bool, Mapping[str, object]]] = [
-            ("with --no-chat", self.no_chat, {**chat, **web}),
-            ("with --web none", self.web == "none", web),
-            ("except on a server", not self.server, {**server, **acme}),
-            (
-                "with --no-certificate, --web-url, --web none or --web ssl:",
-                self.server and not self.wants_certificate,
-                acme,
-            ),
-            ("without --rpc-addr", not self.rpc_addr, {"--rpc-auth": self.rpc_auth}),
-        ]
-        return [
-            f"{name} has no effect {condition}"
-            for condition, applies, values in rules
-            for name, value in values.items()
-            if applies and value
-        ]
-
-    def require_key(self) -> None:
-        """Raise ``RefusedError`` if the listen address needs a key that is missing."""
-        if not self.lacks_key:
-            return
-        keygen = command_for(self.data, "keygen --write")
-        raise RefusedError(
-            f"refusing to listen on {self.listen[0]} without a key, because other hosts"
-            f" could connect; create one with `{keygen}` and copy"
-            f" {self.data / KEYRING_FILE} to every node's data directory, or pass"
-            " --open to run without encryption"
-        )
-
-
-OPTIONS: dict[str, NodeOption] = {
-    setting.name: setting.metadata["option"]
-    for setting in fields(NodeSettings)
-    if setting.metadata
-}
-"""Every node option, by the name of its field."""
 
 
 def is_in_team(data: Path) -> bool:
@@ -781,16 +399,6 @@ def check_tags(tags: Mapping[str, str], removed: Sequence[str] = ()) -> None:
             f"the tag {reserved[0]!r} is reserved by gossipchat; choose a name that is"
             " not 'gc' and does not start with 'gc-'"
         )
-
-
-def table_config(table: str) -> Any:
-    """Return the config class for one of ``TABLES``, or raise ``UsageError``."""
-    if table not in TABLES:
-        raise UsageError(
-            f"unknown table [{table}]; expected one of {', '.join(TABLES)}"
-        )
-    module = import_module(f"{TABLES[table]}.config")
-    return getattr(module, f"{table.capitalize()}Config")
 
 
 def is_valid_unicode(text: str) -> bool:

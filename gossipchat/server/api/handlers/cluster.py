@@ -16,7 +16,6 @@ from gossipchat.base.outages import WarningNotice
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.types import NodeName
-from gossipchat.chat.node.machines import find_team, is_server
 from gossipchat.cluster.member.changes import UserEvent
 from gossipchat.cluster.member.monitoring.log_events import LogLine
 from gossipchat.cluster.member.monitoring.outages import ClusterOutage
@@ -26,6 +25,8 @@ from gossipchat.cluster.wire.keyring import parse_key
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
 from gossipchat.server.api.streams import ItemStream, Listing, no_items
+from gossipchat.server.config.settings import settings_of
+from gossipchat.server.node_info import describe_node
 
 HANDLERS = Handlers()
 
@@ -118,14 +119,14 @@ def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStrea
 
 @HANDLERS.register
 def _info(caller: ClusterCaller, request: schema.InfoRequest) -> schema.NodeInfo:
-    return msgspec.convert(caller.member.health.info(), schema.NodeInfo)
+    return msgspec.convert(describe_node(caller.member), schema.NodeInfo)
 
 
 @HANDLERS.register
 def _node_options(
     caller: ClusterCaller, request: schema.NodeOptionsRequest
 ) -> schema.StartOptions:
-    return schema.StartOptions(options=caller.member.settings.command_line)
+    return schema.StartOptions(options=settings_of(caller.member).command_line)
 
 
 @HANDLERS.register
@@ -145,11 +146,11 @@ async def _leave(
     caller: ClusterCaller, request: schema.LeaveRequest
 ) -> schema.NodeLeft:
     await caller.member.leave()
-    team = find_team(caller.member.peer)
+    team = caller.member.team_device
     return schema.NodeLeft(
         has_only_copy=caller.member.has_only_copy,
         has_unconfirmed_writes=caller.member.has_unconfirmed_writes,
-        is_removed=team is not None and team.is_removed,
+        is_removed=team is not None and team.status().removed,
     )
 
 
@@ -269,6 +270,7 @@ def _member_info(
     if member.status is Status.DEAD:
         cause = "crashed" if member.crash_confirmed else "unresponsive"
     route = node.members.route_to(member)
+    team = node.team_device
     return schema.MemberInfo(
         name=member.name,
         id=None if member.key is None else member.key.hex(),
@@ -284,7 +286,7 @@ def _member_info(
         since=iso_time(node.members.changed_ms(member)),
         time=time,
         cause=cause,
-        is_server=is_server(node.peer, member),
+        is_server=team is not None and member.key in team.roster.servers,
         parent=node.members.parent_for(member),
         has_seen_go=not member.is_live and node.members.has_seen_go(member),
     )

@@ -19,6 +19,7 @@ from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
 from gossipchat.server.api.qr import qr_rows
 from gossipchat.server.api.streams import ItemStream, Listing
+from gossipchat.server.config.settings import settings_of
 
 HANDLERS = Handlers()
 
@@ -67,7 +68,7 @@ def describe_code(
         addresses=tuple(map(str, code.addresses)),
         is_local=all(item.is_private or item.is_loopback for item in code.addresses),
         is_loopback=all(item.is_loopback for item in code.addresses),
-        ends_at_restart=caller.member.settings.no_chat,
+        ends_at_restart=settings_of(caller.member).no_chat,
     )
 
 

@@ -27,6 +27,7 @@ from gossipchat.server.api.handlers.invites import describe_code
 from gossipchat.server.api.irc_settings import describe_irc_settings
 from gossipchat.server.api.qr import qr_rows
 from gossipchat.server.api.streams import ItemStream, Listing, call_all, no_items
+from gossipchat.server.config.settings import settings_of
 
 HANDLERS = Handlers()
 
@@ -293,7 +294,7 @@ async def _autostart(
     caller: Caller, request: schema.AutostartRequest
 ) -> schema.AutostartInfo:
     caller.require_own_computer("manage autostart", "autostart")
-    settings = caller.member.settings
+    settings = settings_of(caller.member)
 
     def apply() -> schema.AutostartInfo:
         # Most nodes never need this module.

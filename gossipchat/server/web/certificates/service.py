@@ -32,6 +32,7 @@ from gossipchat.cluster.member.net.daemon_thread import call_in_daemon_thread
 from gossipchat.cluster.member.net.transport import ThrottledTcpPort
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.member.state_files import read_file, write_file
+from gossipchat.server.config.settings import settings_of
 from gossipchat.server.data_files import (
     ACME_ACCOUNT_FILE,
     ACME_ATTEMPTS_FILE,
@@ -89,7 +90,7 @@ class CertificateService(Service):
 
     def __init__(self, member: RunningMember, web: CertificateUser) -> None:
         self._member = member
-        self._settings = member.settings
+        self._settings = settings_of(member)
         self._reactor = member.reactor
         self._web = web
         self._clock_offset: float | None = None

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from gossipchat.base.errors import UsageError
-from gossipchat.cluster.member.config.checks import TagCheck
+from gossipchat.server.config.checks import TagCheck
 from gossipchat.server.daemon.build_settings import build_settings
 
 DATA = {"data": "/nonexistent"}

@@ -8,8 +8,10 @@ from typing import Any
 
 import pytest
 
-from gossipchat.cluster.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES
+from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.wire.keyring import format_key
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.build_settings import ConfigFileError
 from gossipchat.server.daemon.command_line import NodeOptions
 
@@ -58,7 +60,7 @@ def test_serf_configuration_keys_become_node_settings(tmp_path: Path) -> None:
     assert settings.rpc_auth == "sesame"
     assert settings.log_level == "error"
     assert list(map(str, settings.event_handlers)) == ["user:deploy=./deploy"]
-    assert settings.config_for("membership").dead_timeout == 5400
+    assert settings.config_for(MembershipConfig).dead_timeout == 5400
     assert settings.unsupported_keys == ()
     assert not settings.lacks_key
     assert "sesame" not in repr(settings)
@@ -156,7 +158,7 @@ def test_files_and_directories_are_merged_in_order_with_the_command_line(
     assert settings.replay
     assert settings.listen == (ALL_INTERFACES, 7000)
     assert settings.tags == {"role": "web", "zone": "b", "rack": "2", "empty": ""}
-    assert settings.config_for("membership").dead_timeout == 1800
+    assert settings.config_for(MembershipConfig).dead_timeout == 1800
     assert settings.seeds == (("10.0.0.2", 7000), ("fd00::2", 7000), ("10.0.0.3", 7946))
     assert [each.command for each in settings.event_handlers] == ["a", "b"]
     assert f"--config={tmp_path / 'etc'}" in settings.command_line

@@ -10,8 +10,9 @@ import pytest
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.types import Address
-from gossipchat.cluster.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.cluster.member.config.settings import ALL_INTERFACES
 from gossipchat.cluster.member.net.addresses import canonical_ip
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.auto_listen import (
     ListenPlan,
     local_seed_advice,

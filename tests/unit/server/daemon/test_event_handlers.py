@@ -1,13 +1,15 @@
 """Tests for event handlers that cannot keep up with their events."""
 
+from pathlib import Path
 from unittest.mock import Mock
 
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import NodeName
-from gossipchat.cluster.member.config.settings import EventHandler
 from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.server.config.event_filters import EventHandler
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.event_handlers import (
     MAX_QUEUED_EVENTS,
     OUTPUT_GRACE,
@@ -17,7 +19,7 @@ from gossipchat.server.daemon.event_handlers import (
 )
 
 
-def test_event_queue_of_a_slow_handler_is_bounded() -> None:
+def test_event_queue_of_a_slow_handler_is_bounded(tmp_path: Path) -> None:
     """
     Each kind of problem with the handler is logged only once.
 
@@ -27,7 +29,9 @@ def test_event_queue_of_a_slow_handler_is_bounded() -> None:
     reactor = Mock(callLater=clock.callLater, seconds=clock.seconds)
     node = Mock(members=Mock(local_tags={}))
     node.name = "amy"
-    node.settings.event_handlers = [EventHandler.parse("uptime")]
+    node.settings = NodeSettings(
+        tmp_path, event_handlers=(EventHandler.parse("uptime"),)
+    )
     handlers = EventHandlers(reactor, node)
 
     with capturedLogs() as logged:

@@ -6,7 +6,7 @@ from typing import Any
 
 from gossipchat.base.system.directories import default_data_dir
 from gossipchat.base.types import Address
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.server.config.settings import NodeSettings
 from gossipchat.server.daemon.next_steps import next_steps
 
 
@@ -16,7 +16,7 @@ def test_next_host_is_told_to_keep_the_key_in_its_data_directory(
     address = Address("192.0.2.1", 7946)
     member: Any = SimpleNamespace(
         settings=NodeSettings(data_dir=tmp_path, keyring=tmp_path / "keys"),
-        peer=SimpleNamespace(machines={}),
+        team_device=None,
         joining=SimpleNamespace(seeds=SimpleNamespace(unreached=set(), answered=set())),
         bound=address,
         address=address,

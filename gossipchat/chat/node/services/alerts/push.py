@@ -117,6 +117,7 @@ class PushSubscriptions:
         revocations: The node's revocations, which this object registers with.
         view: Returns a local person's view.
         web_url: Returns the address of the web UI, if it is on.
+        allows_private: Whether a push service may have a private address.
     """
 
     def __init__(
@@ -127,12 +128,14 @@ class PushSubscriptions:
         revocations: Revocations,
         view: Callable[[PersonId], PersonView],
         web_url: Callable[[], str | None],
+        allows_private: bool,
     ) -> None:
         self._member = member
         self._accounts = accounts
         self._revocations = revocations
         self._view = view
         self._web_url = web_url
+        self._allows_private = allows_private
         self._save_timer = CoalescedCall(member.reactor, self._save_progress)
         self._client: PushClient | None = None
         self._client_lock = DeferredLock()
@@ -344,9 +347,8 @@ class PushSubscriptions:
         def load() -> PushClient:
             from gossipchat.chat.node.services.alerts.web_push import PushClient
 
-            allows_private = self._member.settings.allow_private_push
             reactor = self._member.reactor
-            return PushClient(reactor, self._key, allows_private=allows_private)
+            return PushClient(reactor, self._key, allows_private=self._allows_private)
 
         async with self._client_lock:
             client = self._client or await self._member.transport.in_thread(load)

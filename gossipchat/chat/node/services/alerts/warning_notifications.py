@@ -12,6 +12,7 @@ from gossipchat.chat.data_files import NOTIFIED_FILE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.node.services.messaging.person_view import PersonView
+from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.chat.warnings import LOST
 from gossipchat.cluster.member.monitoring.flapping import FLAP_WINDOW, STEADY_SECONDS
 from gossipchat.cluster.member.monitoring.warning_list import (
@@ -43,7 +44,7 @@ class WarningNotifications:
         self._member = member
         self._warnings = member.warnings
         self._readers = readers
-        self._grace = member.settings.config_for("chat").server_grace
+        self._grace = member.settings.config_for(ChatConfig).server_grace
         self._now = member.reactor.seconds
         self._checked_at = self._now()
         self._waited: dict[tuple[str, float | None], float] = {}

@@ -43,6 +43,7 @@ from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.node.services.attachments.uploads import Upload
 from gossipchat.chat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.chat.protocol.core.events import MessagesDiscarded
+from gossipchat.chat.storage.config import RetentionConfig
 from gossipchat.chat.storage.files.file_records import (
     NoRecord,
     PersistReplicas,
@@ -161,8 +162,8 @@ class FileService:
         self._read = storage.read
         self._flush = storage.flush
         self._database = storage.database
-        self._config: FilesConfig = member.settings.config_for("files")
-        retention = member.settings.config_for("retention")
+        self._config = member.settings.config_for(FilesConfig)
+        retention = member.settings.config_for(RetentionConfig)
         self._has_retention = bool(retention.max_age or retention.max_bytes)
         self._directory = member.settings.data / "files"
         self._disk = FileStorage(

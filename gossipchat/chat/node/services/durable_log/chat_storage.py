@@ -41,8 +41,10 @@ from gossipchat.chat.node.services.durable_log.storage_limits import (
     removed_author_warnings,
     retention_warnings,
 )
+from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.chat.protocol.core.events import AskForReceipts, WriteRequest
 from gossipchat.chat.protocol.machine import Chat
+from gossipchat.chat.storage.config import RetentionConfig
 from gossipchat.chat.storage.messages.broadcasts import has_messages_after
 from gossipchat.chat.storage.messages.originals import Keys
 from gossipchat.chat.storage.messages.reader import Reader
@@ -53,7 +55,7 @@ from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.warnings import RELAYS_WITHOUT_CHAT
 from gossipchat.cluster.log.feed import Author
 from gossipchat.cluster.member.async_utils import call_in_worker, deferred, poll_until
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.data_dir import (
     KV_FILE_COUNTER,
     SpareMemberFile,
@@ -67,6 +69,7 @@ from gossipchat.cluster.member.team import TeamMembership
 from gossipchat.cluster.membership.identity import KIND_TAG
 from gossipchat.cluster.membership.member_list import MemberList
 from gossipchat.cluster.replication.allowance import UPTIME_COUNTER, RefusedAuthor
+from gossipchat.cluster.replication.config import ReplicationConfig
 from gossipchat.cluster.replication.events import FloorRaised
 from gossipchat.cluster.replication.machine import Replication
 from gossipchat.cluster.routing.machine import Routing
@@ -106,6 +109,7 @@ class ChatStorage:
 
     Args:
         settings: The member's settings.
+        nick: The nick that the owner has asked for, if any.
         has_person: Whether anyone chats through the member. A team's device always
             belongs to someone, so this is ignored there.
         log_path: A log file whose size is to be limited.
@@ -124,8 +128,9 @@ class ChatStorage:
 
     def __init__(
         self,
-        settings: NodeSettings,
+        settings: MemberSettings,
         *,
+        nick: str | None = None,
         has_person: bool = True,
         log_path: Path | None = None,
     ) -> None:
@@ -133,6 +138,7 @@ class ChatStorage:
         self.on_trimmed: Callable[[], None] = lambda: None
         self.is_salvaging_unconfirmed = False
         self._settings = settings
+        self._nick = nick
         self._has_person = has_person
         self._log_path = log_path
         self._team: TeamDevice | None = None
@@ -187,7 +193,7 @@ class ChatStorage:
         )
         replication = Replication(
             transport.key,
-            settings.config_for("replication"),
+            settings.config_for(ReplicationConfig),
             rng,
             feeds=stored.feeds,
             author=author,
@@ -203,7 +209,7 @@ class ChatStorage:
         chat = Chat(
             author,
             introduction,
-            settings.config_for("chat"),
+            settings.config_for(ChatConfig),
             stored,
             random_bytes=os.urandom,
             log=replication.log,
@@ -215,7 +221,7 @@ class ChatStorage:
             has_person=has_person,
         )
         if has_person:
-            _name_owner(chat.people, settings, name)
+            _name_owner(chat.people, self._nick, name)
         files = FileTransfers(TransferRoutes(routing.state), transfers)
         return LogMachines(replication, parts=(chat_part(chat), files_part(files)))
 
@@ -377,7 +383,7 @@ class ChatStorage:
             feed=member.driver.feed,
         )
         self.database.reader.on_corruption = maintenance.report_corruption
-        retention = self._settings.config_for("retention")
+        retention = self._settings.config_for(RetentionConfig)
         self.database.trimmer.enforce(retention, on_floor=self._floor_raised)
         add_job = member.resources.add_job
         add_job(maintenance.trim, retention)
@@ -490,8 +496,8 @@ class ChatStorage:
         return self._peer.name_of(author) or f"node {author.hex()[:8]}"
 
 
-def _name_owner(people: People, settings: NodeSettings, name: NodeName) -> None:
-    if settings.nick is not None:
-        people.local.name_owner(validate_handle(settings.nick))
+def _name_owner(people: People, nick: str | None, name: NodeName) -> None:
+    if nick is not None:
+        people.local.name_owner(validate_handle(nick))
     else:
         people.local.name_owner(default_handle(name), is_default=True)

@@ -85,9 +85,6 @@ from gossipchat.chat.team.roster.statements import (
 )
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.bootstrap import key_suffix
-from gossipchat.cluster.member.config.settings import (
-    NodeSettings,
-)
 from gossipchat.cluster.member.data_dir import Identity, read_encryption_key
 from gossipchat.cluster.member.net.addresses import canonical_ip
 from gossipchat.cluster.member.running import RunningMember
@@ -158,6 +155,26 @@ class Departure(NamedTuple):
     former_data: Path
 
 
+class OwnerOptions(Protocol):
+    """The options of a node that decide how it enters a team."""
+
+    @property
+    def name(self) -> str | None:
+        """The member name, if the owner has chosen one."""
+
+    @property
+    def nick(self) -> str | None:
+        """The nick, if the owner has chosen one."""
+
+    @property
+    def is_main_node(self) -> bool:
+        """Whether the node uses the user's standard data directory."""
+
+    @property
+    def discover(self) -> bool | None:
+        """Whether the node may search the LAN, if the owner has said so."""
+
+
 class Enrollment:
     """
     Move a node into a team, or out of one.
@@ -177,17 +194,17 @@ class Enrollment:
         self,
         node: RunningMember,
         chat: OwnerServices | None,
-        configured: NodeSettings,
+        configured: OwnerOptions,
         restart: Restart,
         startup_files: StartupFiles,
     ) -> None:
         self._node = node
         self._chat = chat
-        self._data_dir = configured.data
+        self._data_dir = node.settings.data
         self._configured = configured
         self._restart = restart
         self._startup_files = startup_files
-        self._encryption_key = read_encryption_key(configured.data)
+        self._encryption_key = read_encryption_key(self._data_dir)
         self._is_switching = False
         self.is_busy = False
         """Whether the node is in the middle of creating, joining or leaving a team."""
@@ -479,14 +496,14 @@ class Enrollment:
     def _owner_name(self) -> OwnerName:
         node = self._node
         if self._chat is None:
-            return OwnerName(handle=node.settings.nick or suggest_handle(node.name))
+            return OwnerName(handle=self._configured.nick or suggest_handle(node.name))
         owner = self._chat.people.table.get(self._chat.people.owner)
         return OwnerName(handle=owner.handle, display_name=owner.name)
 
     def _handle_for_team(self) -> str:
         """Return the handle that the owner has chosen, or else suggest the login."""
         node = self._node
-        settings = node.settings
+        settings = self._configured
         owner = self._owner_name()
         if self._chat is None or settings.nick or find_team(node.peer) is not None:
             return owner.handle

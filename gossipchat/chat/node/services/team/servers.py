@@ -18,6 +18,7 @@ from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.base.urls import normalize_https_url
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
 from gossipchat.chat.node.machines import find_team
@@ -36,7 +37,7 @@ from gossipchat.chat.team.identity.statements import (
 from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.warnings import SERVER_WARNING
 from gossipchat.cluster.member.bootstrap import key_suffix
-from gossipchat.cluster.member.config.options import HostPort, parse_web_url
+from gossipchat.cluster.member.config.options import HostPort
 from gossipchat.cluster.member.net.addresses import (
     ANY_ADDRESS,
     DOCUMENTATION_ADDRESSES,
@@ -107,7 +108,7 @@ class Servers:
                 name=names.get(key, id),
                 is_online=member is not None,
                 address=escape_invisible(profile.address),
-                web_url=_valid_url(profile.web_url),
+                web_url=normalize_https_url(profile.web_url),
                 warnings=tuple(reports),
                 is_local=member is not None and _is_local(member.address),
             )
@@ -198,13 +199,14 @@ class Servers:
 
     async def keep_announcing(
         self,
+        domain: str | None,
         web_url: Callable[[], str | None],
         failing_push: Callable[[], list[PersonId]],
     ) -> None:
         """As a server, keep the profile and the tags up to date, until canceled."""
         member = self._member
         while True:
-            host = member.settings.domain or member.address.host
+            host = domain or member.address.host
             reports = [
                 _describe_for_admins(each)
                 for each in member.warnings.list()
@@ -254,10 +256,3 @@ def _names_of(server: Server) -> tuple[str, ...]:
     bare_name = server.name.partition(SUFFIX_SEPARATOR)[0]
     member_name = bare_name + key_suffix(server.key)
     return server.id, bare_name, member_name, with_id_suffix(bare_name, server.id)
-
-
-def _valid_url(text: str) -> str | None:
-    try:
-        return parse_web_url("web-url", text)
-    except UsageError:
-        return None

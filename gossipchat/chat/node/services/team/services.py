@@ -4,6 +4,7 @@ from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.node.services.people.revocations import RevocationFeed, Revocations
 from gossipchat.chat.node.services.team.enrollment import (
     Enrollment,
+    OwnerOptions,
     OwnerServices,
     Restart,
     StartupFiles,
@@ -11,7 +12,6 @@ from gossipchat.chat.node.services.team.enrollment import (
 from gossipchat.chat.node.services.team.invites import InviteManager
 from gossipchat.chat.node.services.team.join_relay import JoinRelay
 from gossipchat.cluster.effects import InviteFrameReceived
-from gossipchat.cluster.member.config.settings import NodeSettings
 from gossipchat.cluster.member.running import RunningMember
 
 
@@ -38,7 +38,7 @@ class TeamServices:
         self,
         member: RunningMember,
         chat: OwnerServices | None,
-        configured: NodeSettings,
+        configured: OwnerOptions,
         restart: Restart,
         startup_files: StartupFiles,
     ) -> None:

@@ -14,7 +14,7 @@ from gossipchat.chat.node.datadir.team_files import (
 )
 from gossipchat.chat.node.team_device import TeamDevice
 from gossipchat.chat.team.stored import StoredTeam, TeamRevision
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from testbed.team_builder import TeamBuilder, write_team
 
 
@@ -88,7 +88,7 @@ def test_intact_state_that_cannot_be_read_is_from_a_newer_release(
     write_later_state(tmp_path, team.stored("anna"), **keys)
 
     with pytest.raises(StorageError, match="written by a newer"):
-        TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
+        TeamDevice(MemberSettings(data_dir=tmp_path), team.identities["anna"])
 
 
 def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> 
     path.write_bytes(path.read_bytes().replace(b"anna", b"anne"))
 
     with pytest.raises(StorageError, match="is corrupt"):
-        TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
+        TeamDevice(MemberSettings(data_dir=tmp_path), team.identities["anna"])
 
 
 @pytest.mark.parametrize("option", [{"open": True}, {"keyring": Path("/keys.json")}])
@@ -111,7 +111,7 @@ def test_options_for_shared_keys_are_refused_in_a_team(
     (name,) = option
 
     with pytest.raises(RefusedError, match=f"{name} option cannot be used in a team"):
-        TeamDevice(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
+        TeamDevice(MemberSettings(data_dir=tmp_path, **option), team.identities["anna"])
 
 
 def test_delayed_write_does_not_overwrite_a_later_revision_of_the_team_file(

@@ -24,7 +24,7 @@ from gossipchat.chat.node.services.durable_log.maintenance import (
 )
 from gossipchat.chat.storage.config import RetentionConfig
 from gossipchat.cluster.log.feed import Segment
-from gossipchat.cluster.member.config.settings import NodeSettings
+from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.membership.events import PersistCounter
 from gossipchat.cluster.replication.events import (
@@ -253,7 +253,7 @@ def test_corrupt_batch_is_reported_to_the_peer() -> None:
 def test_member_fails_if_a_thread_of_its_database_crashes(tmp_path: Path) -> None:
     transport = MagicMock(reactor=Reactor(), key=AUTHOR.feed.author)
     member = MagicMock()
-    storage = ChatStorage(NodeSettings(tmp_path))
+    storage = ChatStorage(MemberSettings(tmp_path))
     storage.open(transport, inline_files(tmp_path))
     storage.connect(member)
 

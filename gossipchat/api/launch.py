@@ -1,7 +1,15 @@
-"""What a command and the node that it launches must agree on."""
+"""What a command and a node must agree on when one of them launches the other."""
 
+import sys
 from collections.abc import Iterable
 from hashlib import sha256
+
+GOSSIPCHAT = (sys.executable, "-P", "-m", "gossipchat.apps.cli")
+"""The command that runs this installation, whether or not it is on the PATH."""
+
+CALLERS_ENV_VAR = "GOSSIPCHAT_CALLERS"
+"""The environment variable that tells ``gossipchat request`` which of the node's
+handlers are waiting for it, as a JSON list."""
 
 IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
 """Environment variable that makes a node exit after this many seconds without a user.

@@ -1,0 +1,1 @@
+"""Turn a node's command line and configuration files into its ``settings``."""
