@@ -32,7 +32,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError
 from gossipchat.base.status import MemoryStatus, NodeStatus, StorageStatus
-from gossipchat.base.types import Address, AuthorKey, NodeName
+from gossipchat.base.types import Address, AuthorKey, NodeName, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
 from gossipchat.chat.model.conversation import Conversation, PublicRoom, parse_room
@@ -49,7 +49,6 @@ from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.room_names import room_name
 from gossipchat.chat.storage.config import RetentionConfig
 from gossipchat.chat.storage.startup import StoredState
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.effects import BatchesArrived, Publish
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry

@@ -5,7 +5,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.protocol.core.room_roster import (
     AccountHost,
@@ -15,7 +15,7 @@ from gossipchat.chat.protocol.core.room_roster import (
     new_room,
 )
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.chat.team.roster.statements import (
     RosterGrant,
     RosterStatement,

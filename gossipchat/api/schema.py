@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from gossipchat.api.requests.webhooks import *
     from gossipchat.base.outages import *
     from gossipchat.base.status import *
+    from gossipchat.base.types import PersonId as PersonId
     from gossipchat.chat.model.bodies import MessageKind as MessageKind
     from gossipchat.chat.model.conversation import ConversationId as ConversationId
     from gossipchat.chat.model.conversation_info import (
@@ -80,7 +81,6 @@ if TYPE_CHECKING:
         NotificationInfo as NotificationInfo,
     )
     from gossipchat.chat.team.admission_mode import AdmissionMode as AdmissionMode
-    from gossipchat.chat.team.person import PersonId as PersonId
     from gossipchat.chat.team.person import PersonKind as PersonKind
 else:
 

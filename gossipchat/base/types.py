@@ -19,6 +19,9 @@ arbitrary bytes, so they are decoded with ``surrogateescape``."""
 AuthorKey = NewType("AuthorKey", bytes)
 """A node's identity: its 32-byte Ed25519 public key, displayed as 64 hex digits."""
 
+PersonId = NewType("PersonId", str)
+"""A person's permanent ID, as 32 lowercase hex digits."""
+
 ENTRY_ID_PATTERN = "([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})"
 
 MESSAGE_LINK_PREFIX = "gossipchat://message/"

@@ -24,14 +24,13 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.files import events as files
 from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.protocol.config import ChatConfig
 from gossipchat.chat.storage.engine.database import connect
 from gossipchat.chat.storage.log.local_feed import renew_marker
 from gossipchat.chat.storage.startup import StoredState
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import public_key_of
 from gossipchat.cluster.effects import Moment

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.node.datadir.hosted_keys import read_hosted_keys
@@ -38,7 +38,7 @@ from gossipchat.chat.node.services.people.accounts import Login, SessionKind
 from gossipchat.chat.node.services.team.host import CreateLink, OfferDevice
 from gossipchat.chat.node.services.team.host_requests import Asker, HostRequest
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.cluster.log.chains import TipsByDevice
 from gossipchat.server.web.slack_payloads import parse_request
 from testbed.aging.devices import (

@@ -27,14 +27,13 @@ from pathlib import Path
 from random import Random
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.base.warnings import Audience
 from gossipchat.chat.model.bodies import Invitation, Kick, MessageKind, Say
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import RosterStatement
 from gossipchat.chat.team.sync import events as team_events
 from gossipchat.chat.team.sync.machine import TeamMachine

@@ -21,7 +21,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, clamp_wall_ms
+from gossipchat.base.types import (
+    Address,
+    AuthorKey,
+    EntryId,
+    NodeName,
+    PersonId,
+    clamp_wall_ms,
+)
 from gossipchat.chat.files.events import ReplicasChanged
 from gossipchat.chat.files.machine import FileTransfers
 from gossipchat.chat.model.bodies import Say, SendableBody
@@ -36,7 +43,7 @@ from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.room_names import room_name
 from gossipchat.chat.team.admission.events import DialSeed
 from gossipchat.chat.team.identity.statements import PersistPeople
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.stored import StoredTeam, TeamRevision
 from gossipchat.chat.team.sync import events as team_events

@@ -14,7 +14,14 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName, SortPosition
+from gossipchat.base.types import (
+    AuthorKey,
+    EntryId,
+    FeedId,
+    NodeName,
+    PersonId,
+    SortPosition,
+)
 from gossipchat.chat.model.authority import Judge, is_action, is_shown_on_arrival
 from gossipchat.chat.model.bodies import Join, Replacing
 from gossipchat.chat.model.conversation import ConversationId
@@ -46,7 +53,7 @@ from gossipchat.chat.protocol.delivery.incoming import messages_of
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.storage.messages.news_queue import Item
 from gossipchat.chat.team.identity.statements import PersistPeople, PersonRecord
-from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.chat.team.person import OWNER
 from gossipchat.cluster.effects import Rename
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.chains import is_still_valid

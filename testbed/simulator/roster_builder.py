@@ -7,9 +7,8 @@ from typing import Self
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.identity.hosted import HostedKeys
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.changes import (
     sign_device_list,
     sign_grant,

@@ -19,9 +19,9 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.chat.team.person import PersonId
 from gossipchat.client.connection import Client
 from gossipchat.client.files import download_file, upload_file
 from testbed.soak.history import (

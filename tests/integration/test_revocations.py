@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import GossipChatError, StorageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import (
     Invitation,
     Kick,
@@ -44,7 +45,6 @@ from gossipchat.chat.storage.engine.marks import set_mark
 from gossipchat.chat.storage.log.local_feed import renew_marker
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.chat.team.joining.inviter import IssuedInvite
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.edits import RosterEdit
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.cluster.member.state_files import replace_file

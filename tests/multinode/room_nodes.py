@@ -19,7 +19,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey, Reference
+from gossipchat.base.types import AuthorKey, PersonId, Reference
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.conversation import PrivateRoom, Room
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryDraft, MessagePayload
@@ -44,7 +44,7 @@ from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_batc
 from gossipchat.chat.storage.writing.facts import write_fact
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.chat.team.identity.statements import PersistPeople
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.cluster import effects

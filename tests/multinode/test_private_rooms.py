@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import MAX_SEQ, AuthorKey
+from gossipchat.base.types import MAX_SEQ, AuthorKey, PersonId
 from gossipchat.chat.model.bodies import MessageKind, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
@@ -54,7 +54,6 @@ from gossipchat.chat.storage.messages.search import search, update_index
 from gossipchat.chat.storage.repair import move_aside
 from gossipchat.chat.storage.writing.batch_writer import write_batches
 from gossipchat.chat.storage.writing.tables import LogTables
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import (
     RosterStatement,
     Team,

@@ -7,7 +7,7 @@ from random import Random
 
 from msgspec import msgpack
 
-from gossipchat.base.types import Reference
+from gossipchat.base.types import PersonId, Reference
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.bodies import MessageKind, SendableBody
 from gossipchat.chat.model.conversation import PublicRoom
@@ -21,7 +21,7 @@ from gossipchat.chat.model.entries import (
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.room_names import room_name
 from gossipchat.chat.team.identity.statements import MAX_STATEMENT_NUMBER, NameStatement
-from gossipchat.chat.team.person import OWNER, AccountId, PersonId, PersonKind
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.cluster.log.feed import Author

@@ -17,7 +17,7 @@ from gossipchat.api.requests.base import (
 from gossipchat.base.outages import OutageInfo, WarningNotice
 from gossipchat.base.stability import Provisional, Stable, stable
 from gossipchat.base.status import NodeStatus
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 
 MAX_SECONDS = 3600
 """Longest timeout that a request can specify."""

@@ -14,9 +14,9 @@ from gossipchat.api.requests.base import (
 )
 from gossipchat.api.requests.messages import WriteRequest
 from gossipchat.base.stability import Provisional, provisional
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import NotifyLevel
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
-from gossipchat.chat.team.person import PersonId
 
 
 class RoomInfo(Result, frozen=True, kw_only=True):

@@ -22,11 +22,11 @@ from gossipchat.api.requests.base import (
 )
 from gossipchat.api.requests.files import AttachmentInfo
 from gossipchat.base.stability import Provisional, Stable, provisional, stable
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.replies import ParentState
 from gossipchat.chat.model.spans import Spans
-from gossipchat.chat.team.person import PersonId
 
 MAX_PAGE_LENGTH = 1000
 """Maximum number of messages that a request can ask for with ``limit`` or ``last``."""

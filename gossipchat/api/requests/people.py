@@ -13,9 +13,10 @@ from gossipchat.api.requests.base import (
     TimeZone,
 )
 from gossipchat.base.stability import Provisional, provisional
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
-from gossipchat.chat.team.person import PersonId, PersonKind, Role
+from gossipchat.chat.team.person import PersonKind, Role
 
 
 class Absence(StrEnum):

@@ -16,8 +16,8 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.api.requests.messages import Message, PageLimit
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.team.person import PersonId
 
 MAX_SEEN = 200
 """Maximum number of messages that one ``read`` request can list."""

@@ -11,8 +11,9 @@ from gossipchat.api.requests.base import (
 )
 from gossipchat.api.requests.invites import InviteCode
 from gossipchat.api.requests.webhooks import WebhookInfo
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.admission_mode import AdmissionMode
-from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.chat.team.person import Role
 
 DeviceRef = str
 """A device's name, or a prefix of its ID."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 
 MAX_HISTORY = 200
 """Maximum number of submitted inputs per conversation that Up can recall. Unsent text

@@ -8,8 +8,8 @@ prints them.
 
 from __future__ import annotations
 
+from gossipchat.base.types import PersonId
 from gossipchat.base.wording import join_with_and
-from gossipchat.chat.team.person import PersonId
 from gossipchat.client.formatting.text import escape_controls, format_time
 
 NOTICE_PREFIX = "-- "

@@ -18,6 +18,7 @@ from gossipchat.api import schema
 from gossipchat.apps.tui.message_rows import Row
 from gossipchat.apps.tui.notices import CAME_ONLINE, JOINED, PresenceNotice
 from gossipchat.apps.tui.requests import PendingRequest, PendingRequests
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.spans import (
     Leaf,
@@ -27,7 +28,6 @@ from gossipchat.chat.model.spans import (
     replace_leaves,
     with_current_nicks,
 )
-from gossipchat.chat.team.person import PersonId
 
 PAGE_SIZE = 100
 """Number of messages that are loaded at a time, on opening and when scrolling."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from gossipchat.api import schema
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.team.person import PersonId
 
 REPEAT_INTERVAL = 3.0
 EXPIRY = 6.0

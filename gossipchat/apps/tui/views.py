@@ -26,7 +26,7 @@ from gossipchat.apps.tui.notices import (
     notice,
 )
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 from gossipchat.client.formatting.directory import format_availability
 from gossipchat.client.formatting.text import escape_controls
 

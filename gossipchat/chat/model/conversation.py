@@ -16,8 +16,8 @@ from typing import NewType
 from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.room_names import RoomName, any_room_name
-from gossipchat.chat.team.person import PersonId
 
 ConversationId = NewType("ConversationId", str)
 """The text form of a conversation. It never changes, and clients treat it as opaque."""

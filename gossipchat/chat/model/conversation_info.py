@@ -5,7 +5,7 @@ from enum import StrEnum
 from msgspec import field
 
 from gossipchat.base.stability import Provisional
-from gossipchat.base.types import Result
+from gossipchat.base.types import PersonId, Result
 from gossipchat.chat.model.conversation import (
     Conversation,
     ConversationId,
@@ -16,7 +16,6 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 
 
 class ConversationKind(StrEnum):

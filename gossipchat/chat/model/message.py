@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.types import EntryId, Reference, SortPosition
+from gossipchat.base.types import EntryId, PersonId, Reference, SortPosition
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Addition,
@@ -34,7 +34,6 @@ from gossipchat.chat.model.replies import (
 )
 from gossipchat.chat.model.rules import RuleKey, change_id, rule_changed_by
 from gossipchat.chat.model.spans import Spans, Text, mentioned_people
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS, displayed_time
 
 ALERT_LIFETIME_MS = 86_400_000

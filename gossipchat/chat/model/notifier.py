@@ -22,14 +22,13 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.base.backoff import backoff
-from gossipchat.base.types import SortPosition
+from gossipchat.base.types import PersonId, SortPosition
 from gossipchat.base.wording import shorten
 from gossipchat.chat.model.bodies import Invitation, Written
 from gossipchat.chat.model.conversation import Conversation, NotifyLevel, PublicRoom
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
-from gossipchat.chat.team.person import PersonId
 
 TICK = 2.0
 """Seconds between two steps. Every message waits for at least one tick, in which a

@@ -7,8 +7,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.types import NodeName
-from gossipchat.chat.team.person import OWNER, CheckedAccountId, PersonId
+from gossipchat.base.types import NodeName, PersonId
+from gossipchat.chat.team.person import OWNER, CheckedAccountId
 
 
 class SessionState(Struct, frozen=True, kw_only=True, omit_defaults=True):

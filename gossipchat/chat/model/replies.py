@@ -15,6 +15,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.spans import (
     Block,
     Container,
@@ -25,7 +26,6 @@ from gossipchat.chat.model.spans import (
     plain_text,
     with_current_nicks,
 )
-from gossipchat.chat.team.person import PersonId
 
 MAX_EXCERPT_CHARACTERS = 80
 

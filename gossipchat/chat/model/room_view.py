@@ -4,10 +4,9 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 
 
 class RoomState(StrEnum):

@@ -19,7 +19,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.types import EntryId
+from gossipchat.base.types import EntryId, PersonId
 from gossipchat.chat.model.bodies import (
     CHANGE_ID_BYTES,
     Addition,
@@ -34,7 +34,6 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.model.conversation import LOBBY, Conversation, PublicRoom, Room
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 
 Row = TypeVar("Row")
 

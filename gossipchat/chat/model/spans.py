@@ -19,7 +19,7 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 
 AT_SIGNS = "@＠"
 """The characters that start a mention. Japanese keyboards produce the second."""

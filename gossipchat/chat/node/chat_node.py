@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.chat.files import events as files
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -67,7 +68,7 @@ from gossipchat.chat.node.web_access import WebAccess
 from gossipchat.chat.protocol.core import events
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.reading.read_sets import forget_person
-from gossipchat.chat.team.person import PersonChanged, PersonId, Role
+from gossipchat.chat.team.person import PersonChanged, Role
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred

@@ -24,7 +24,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.authority import is_shown_on_arrival
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import (
@@ -69,7 +69,7 @@ from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.team.encryption_keys import Seal, SignedEncryptionKey, seal
 from gossipchat.chat.team.identity.hosted import HostedKeys
-from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.chat.team.person import PersonChanged
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster import effects

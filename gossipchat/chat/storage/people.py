@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable
 
 from msgspec import DecodeError, msgpack
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.identity.statements import PersistPeople, PersonRecord
-from gossipchat.chat.team.person import PersonId
 
 _DECODER = msgpack.Decoder(PersonRecord)
 

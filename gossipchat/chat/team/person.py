@@ -1,4 +1,4 @@
-"""The permanent ID of a person, and the description that clients show."""
+"""How a person's ID is derived, and the description that clients show."""
 
 from enum import StrEnum
 from functools import lru_cache
@@ -7,10 +7,7 @@ from typing import Annotated, NewType
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.types import AuthorKey
-
-PersonId = NewType("PersonId", str)
-"""A person's permanent ID, as 32 lowercase hex digits."""
+from gossipchat.base.types import AuthorKey, PersonId
 
 AccountId = NewType("AccountId", str)
 """Distinguishes the people who use one node. It is random and never reused."""

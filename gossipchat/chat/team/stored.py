@@ -2,8 +2,7 @@
 
 from msgspec import Struct
 
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 
 
 class StoredTeam(Struct, frozen=True, kw_only=True):

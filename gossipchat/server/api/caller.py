@@ -8,7 +8,7 @@ from contextlib import suppress
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, as_refusal
 from gossipchat.base.system.directories import command_for
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.messaging.outage_history import THIS_DEVICE
@@ -18,7 +18,7 @@ from gossipchat.chat.node.services.people.directory import OnlineSession
 from gossipchat.chat.node.services.people.server_names import server_names
 from gossipchat.chat.storage.messages.rows import Level
 from gossipchat.chat.storage.messages.scopes import Thread
-from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.chat.team.person import Person
 from gossipchat.cluster.member.monitoring.warning_list import WarningReader
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.message_streams import MessageTotals

@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 from gossipchat.api import schema
 from gossipchat.api.protocol import JsonObject
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.chat.node.chat_node import ChatNode
-from gossipchat.chat.team.person import PersonId
 from gossipchat.server.api.caller import Caller
 from gossipchat.server.api.connection import ApiConnection
 from gossipchat.server.api.dispatch import HasRights

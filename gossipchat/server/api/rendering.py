@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
 from gossipchat.base.system.iso_times import iso_time
-from gossipchat.base.types import EntryId
+from gossipchat.base.types import EntryId, PersonId
 from gossipchat.chat.model.bodies import (
     Addition,
     Archive,
@@ -46,7 +46,6 @@ from gossipchat.chat.node.services.messaging.delays import DelayTracker
 from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.node.services.messaging.threads import ListedThread
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.server.api.caller import Caller
 
 MAX_TARGET_DEPTH = 2

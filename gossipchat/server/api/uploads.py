@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.node.services.attachments.uploads import Upload
-from gossipchat.chat.team.person import PersonId
 
 WRITE_BYTES = 512 * 1024
 """Size of each write. One is in progress while the next is being received, so an upload

@@ -13,7 +13,7 @@ from gossipchat.api.private_room_text import (
     describe_continuation,
 )
 from gossipchat.base.errors import RefusedError
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 from gossipchat.server.irc.api_client import ApiClient
 from gossipchat.server.irc.output import STATUS_NICK, Output
 from gossipchat.server.irc.people import IrcPerson, KnownPeople

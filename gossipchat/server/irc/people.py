@@ -16,10 +16,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.api import schema
 from gossipchat.base.status import NodeStatus
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.team.identity.handles import casefold_handle
-from gossipchat.chat.team.person import PersonChanged, PersonId, PersonKind
+from gossipchat.chat.team.person import PersonChanged, PersonKind
 from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, deferred
 from gossipchat.server.api.handlers.people import public_person_info
 from gossipchat.server.api.streams import call_all

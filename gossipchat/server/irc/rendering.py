@@ -2,9 +2,9 @@
 
 from gossipchat.api import schema
 from gossipchat.base.system.iso_times import parse_iso_time
+from gossipchat.base.types import PersonId
 from gossipchat.base.wording import format_size
 from gossipchat.chat.model.bodies import MessageKind
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import MAX_TIME_ERROR_MS
 from gossipchat.server.api.irc_settings import MENTION_LABEL
 from gossipchat.server.irc.formatting import format_text, has_code_block

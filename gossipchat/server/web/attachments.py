@@ -33,12 +33,12 @@ from gossipchat.base.errors import (
     StorageError,
     UsageError,
 )
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.attachments import image_type_of
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.attachments.file_links import FileLink
 from gossipchat.chat.node.services.messaging.person_files import FileReader
 from gossipchat.chat.node.services.messaging.person_view import PersonView
-from gossipchat.chat.team.person import PersonId
 from gossipchat.server.api.uploads import UploadRegistry
 from gossipchat.server.http import send_text
 from gossipchat.server.preauth_limits import Slot

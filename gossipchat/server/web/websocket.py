@@ -28,9 +28,9 @@ from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessa
 from wsproto.frame_protocol import CloseReason
 
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.people.accounts import Login, SessionKind
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import Unsubscribe
 from gossipchat.server.api.chat_api import ChatConnection
 from gossipchat.server.api.connection import MAX_REQUEST_BYTES, ApiConnection

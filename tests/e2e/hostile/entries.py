@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import asdict, replace
 
-from gossipchat.base.types import AuthorKey, EntryId, NodeName, Reference
+from gossipchat.base.types import AuthorKey, EntryId, NodeName, PersonId, Reference
 from gossipchat.chat.files.reference import MAX_FILE_BYTES
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
@@ -48,13 +48,7 @@ from gossipchat.chat.protocol.core.shared_items import (
 from gossipchat.chat.protocol.private_rooms.known_room import RoomSnapshot
 from gossipchat.chat.team.encryption_keys import Readers
 from gossipchat.chat.team.identity.statements import NameStatement
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    PersonId,
-    PersonKind,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind, person_id
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.cluster.log.chains import CutoffTip

@@ -5,6 +5,7 @@ from hashlib import sha256
 
 import pytest
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.presence_types import (
@@ -15,7 +16,7 @@ from gossipchat.chat.model.presence_types import (
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.protocol.presence.names import CHECK_INTERVAL
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds
 

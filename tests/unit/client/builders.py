@@ -1,10 +1,10 @@
 """Build the API's results for tests of code that displays them."""
 
 from gossipchat.api import schema
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.spans import Spans, Text
-from gossipchat.chat.team.person import PersonId
 
 
 def api_message(nick: str, text: str, spans: Spans | None = None) -> schema.Message:

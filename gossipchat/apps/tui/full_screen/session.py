@@ -27,8 +27,8 @@ from gossipchat.apps.tui.session import ChatSession
 from gossipchat.apps.tui.timeline import Timeline
 from gossipchat.apps.tui.typists import Typists, describe_typists
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.warnings import (
     OFFLINE,
     PARTITION,

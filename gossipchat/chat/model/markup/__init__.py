@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import MAX_MENTIONS
 from gossipchat.chat.model.markup.control_codes import (
@@ -30,7 +31,6 @@ from gossipchat.chat.model.markup.mentions import add_mentions, has_at_sign, nic
 from gossipchat.chat.model.spans import Mention, Spans, Text, walk
 from gossipchat.chat.model.typed_code import fenced_blocks
 from gossipchat.chat.team.identity.handles import casefold_handle
-from gossipchat.chat.team.person import PersonId
 
 __all__ = ["find_mentions", "may_have_markup", "parse_markup"]
 

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from itertools import islice
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.spans import (
     AT_SIGNS,
     Here,
@@ -25,7 +26,6 @@ from gossipchat.chat.model.spans import (
     replace_text,
 )
 from gossipchat.chat.model.words import FoldedText, is_unspaced, stream_safe
-from gossipchat.chat.team.person import PersonId
 
 HERE = "here"
 

@@ -9,7 +9,7 @@ from typing import Protocol
 from msgspec.structs import asdict, replace
 
 from gossipchat.base.invisible import is_blank
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, Reference
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import (
     Amendment,
     Body,
@@ -38,7 +38,7 @@ from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.model.validation import clean_body, is_oversized
 from gossipchat.chat.protocol.core.deletions import is_allowed_in
 from gossipchat.chat.protocol.core.encryption import KeyId, key_id_in
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry
 

@@ -23,7 +23,7 @@ from typing import Protocol, get_args
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import (
     WITHDRAWAL,
     Body,
@@ -39,7 +39,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core.events import SendRequest, StoredBatch
 from gossipchat.chat.protocol.core.state import LogView
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.chat.team.person import OWNER
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import SALT_BYTES, Entry, lock_of
 from gossipchat.cluster.log.feed import derive_deletion_key

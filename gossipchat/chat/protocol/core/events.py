@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec import Struct, field, msgpack
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName, PersonId
 from gossipchat.chat.model.bodies import SendableBody
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
@@ -37,7 +37,7 @@ from gossipchat.chat.team.identity.statements import (
     PersistPeople,
     PersonRecord,
 )
-from gossipchat.chat.team.person import OWNER, AccountId, PersonId
+from gossipchat.chat.team.person import OWNER, AccountId
 from gossipchat.chat.team.roster.admins import Admins
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster import effects

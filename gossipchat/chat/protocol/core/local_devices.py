@@ -8,7 +8,7 @@ node's log and database, so an entry is stored and decrypted only once.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.protocol.core.encryption import (
     DIRECT_CONTEXT,
@@ -17,7 +17,7 @@ from gossipchat.chat.protocol.core.encryption import (
     RoomKey,
 )
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from gossipchat.cluster.log.feed import Author
 from gossipchat.cluster.wire.frames import FINGERPRINT_BYTES
 

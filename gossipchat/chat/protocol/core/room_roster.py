@@ -31,12 +31,12 @@ from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, FeedId, PersonId
 from gossipchat.chat.model.entries import Bytes32, Unsigned, try_decode
 from gossipchat.chat.protocol.core.encryption import SEEN_TAG_BYTES, RoomId
 from gossipchat.chat.team.encryption_keys import Readers, SignedEncryptionKey
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import OWNER, CheckedAccountId, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, CheckedAccountId, person_id
 from gossipchat.chat.team.roster.admins import admins_of
 from gossipchat.chat.team.roster.evaluation import (
     TeamRoster,

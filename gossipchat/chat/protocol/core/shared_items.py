@@ -21,7 +21,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Raw, Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId
+from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.entries import (
     Bytes32,
     EntryDraft,
@@ -38,7 +38,6 @@ from gossipchat.chat.protocol.core.encryption import (
 from gossipchat.chat.protocol.core.local_devices import LocalDevices
 from gossipchat.chat.team.encryption_keys import Readers
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import Entry
 
 MAX_ITEMS_PER_ENTRY = 256

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable, Sequence
 from math import inf
 from typing import NamedTuple, Protocol
 
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.base.types import AuthorKey, EntryId, FeedId, NodeName, PersonId
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.rules import Rules
 from gossipchat.chat.protocol.config import ChatConfig
@@ -14,7 +14,7 @@ from gossipchat.chat.protocol.core.events import Effect, StoredChat
 from gossipchat.chat.protocol.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.chat.team.person import OWNER
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.cluster.effects import ExpiredEntries, StartTimer
 from gossipchat.cluster.log.batch import Batch

@@ -11,7 +11,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.bodies import MarkedUp, Redaction, Trait, alert_of
 from gossipchat.chat.model.conversation import (
     DirectConversation,
@@ -42,7 +42,7 @@ from gossipchat.chat.protocol.core.events import (
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.private_rooms.room_actions import Step, changes_members
 from gossipchat.chat.room_names import room_name
-from gossipchat.chat.team.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.chat.team.person import OWNER, Person, PersonKind
 
 
 class _Pending(Struct, frozen=True, kw_only=True):

@@ -9,6 +9,7 @@ across a partition.
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import (
     Action,
     Addition,
@@ -30,7 +31,6 @@ from gossipchat.chat.model.rules import RoomRules, rule_changed_by
 from gossipchat.chat.protocol.core.events import SendRequest
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
-from gossipchat.chat.team.person import PersonId
 
 
 class Moderation:

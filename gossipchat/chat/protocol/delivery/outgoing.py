@@ -35,7 +35,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.memory import MIB
 from gossipchat.base.token_bucket import TokenBucket
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, PersonId, Reference
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Action,
@@ -85,7 +85,6 @@ from gossipchat.chat.protocol.private_rooms.room_actions import (
     Step,
 )
 from gossipchat.chat.protocol.private_rooms.sender_keys import SenderKeys
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.effects import RequestCompleted, RequestRejected
 from gossipchat.cluster.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.cluster.log.entry import Entry

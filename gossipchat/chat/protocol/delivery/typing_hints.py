@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -43,7 +43,6 @@ from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
 from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.team.encryption_keys import Readers
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.effects import Notify
 from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.cluster.wire.datagrams import SendDatagram, TypingDatagram

@@ -23,7 +23,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.protocol.core.events import (
     ApplyRemoval,
     Effect,
@@ -33,7 +33,6 @@ from gossipchat.chat.protocol.core.events import (
 )
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.team.identity.statements import PersonRecord
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.cluster.effects import Notify, ValidEntriesChanged
 from gossipchat.cluster.log.chains import ValidRanges

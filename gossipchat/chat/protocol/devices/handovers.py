@@ -27,7 +27,7 @@ from itertools import chain, islice
 from msgspec import msgpack
 
 from gossipchat.base.token_bucket import TokenBucket
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.protocol.core import events
 from gossipchat.chat.protocol.core.encryption import (
@@ -49,7 +49,7 @@ from gossipchat.chat.protocol.core.shared_items import (
     write_handover,
 )
 from gossipchat.chat.protocol.core.state import ChatState
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.cluster.effects import Notify
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry

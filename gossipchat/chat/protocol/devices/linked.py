@@ -12,7 +12,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
@@ -29,7 +29,7 @@ from gossipchat.chat.protocol.core.local_devices import LocalDevice
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.devices.handovers import RETRY_DELAY, Handovers
 from gossipchat.chat.team.identity.hosted import HostedKeys, account_of
-from gossipchat.chat.team.person import OWNER, AccountId, PersonId
+from gossipchat.chat.team.person import OWNER, AccountId
 from gossipchat.cluster.log.batch import Batch
 
 Append = Callable[[Iterable[EntryDraft], AuthorKey], list[Effect]]

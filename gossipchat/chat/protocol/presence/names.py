@@ -14,19 +14,13 @@ from collections.abc import Callable, Iterable, Iterator
 from msgspec import msgpack
 
 from gossipchat.base.containers import BoundedDict
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.protocol.core.events import Effect, Persist
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.team.identity.handles import suggest_handle
 from gossipchat.chat.team.identity.statements import DeviceVersion, NameStatement
-from gossipchat.chat.team.person import (
-    OWNER,
-    PersonChanged,
-    PersonId,
-    PersonKind,
-    ServerChanged,
-)
+from gossipchat.chat.team.person import OWNER, PersonChanged, PersonKind, ServerChanged
 from gossipchat.cluster.effects import Notify
 from gossipchat.cluster.log.batch import Batch
 

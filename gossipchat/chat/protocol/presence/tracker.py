@@ -21,7 +21,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey, FeedId, NodeName, clamp_wall_ms
+from gossipchat.base.types import AuthorKey, FeedId, NodeName, PersonId, clamp_wall_ms
 from gossipchat.chat.model.presence_types import (
     Presence,
     Profile,
@@ -37,7 +37,7 @@ from gossipchat.chat.protocol.presence.profiles import (
     profiles_in,
     validate_state,
 )
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from gossipchat.cluster.effects import Notify
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.membership.events import NameChanged, Status

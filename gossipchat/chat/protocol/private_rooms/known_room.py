@@ -11,7 +11,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from gossipchat.base.memory import MIB, MemoryCap
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.room_view import (
     Continuation,
@@ -39,7 +39,6 @@ from gossipchat.chat.protocol.core.room_roster import (
 )
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.evaluation import evaluate
 from gossipchat.chat.team.roster.statements import Team, TeamRank
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey, Reference
+from gossipchat.base.types import AuthorKey, PersonId, Reference
 from gossipchat.chat.model.conversation import PrivateRoom, is_group
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomReader, RoomState
 from gossipchat.chat.protocol.core.room_roster import RoomStatement
@@ -11,7 +11,6 @@ from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
 from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 
 
 class RoomAccess:

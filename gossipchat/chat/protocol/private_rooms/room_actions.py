@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.memory import KIB
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.bodies import Invitation, Kick, RoleChange, RosterNotice
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft
@@ -44,7 +44,7 @@ from gossipchat.chat.protocol.private_rooms.room_signer import (
 from gossipchat.chat.protocol.private_rooms.sender_keys import SenderKeys
 from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
 from gossipchat.chat.room_names import new_private_room_name
-from gossipchat.chat.team.person import OWNER, Person, PersonId
+from gossipchat.chat.team.person import OWNER, Person
 from gossipchat.chat.team.roster.changes import sign_grant
 from gossipchat.chat.team.roster.evaluation import evaluate
 from gossipchat.chat.team.roster.statements import TeamRank

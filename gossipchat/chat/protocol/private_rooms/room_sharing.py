@@ -17,7 +17,7 @@ from hashlib import sha256
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.protocol.core.encryption import RoomKey
 from gossipchat.chat.protocol.core.events import (
@@ -38,7 +38,6 @@ from gossipchat.chat.protocol.devices.linked import Append, LinkedDevices
 from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
 from gossipchat.chat.protocol.private_rooms.tracker import PrivateRooms
 from gossipchat.chat.team.encryption_keys import Readers
-from gossipchat.chat.team.person import PersonId
 
 
 class RoomSharing:

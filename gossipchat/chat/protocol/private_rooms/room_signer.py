@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.memory import Key, MemoryCap
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryDraft, EntryKind
 from gossipchat.chat.protocol.core.encryption import Envelope, RoomKey
@@ -25,7 +26,6 @@ from gossipchat.chat.protocol.private_rooms.known_room import (
     KnownRoom,
     RoomSnapshot,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
 from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,

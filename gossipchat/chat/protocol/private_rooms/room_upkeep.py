@@ -4,7 +4,7 @@ from collections.abc import Hashable, Iterator
 from contextlib import suppress
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft
 from gossipchat.chat.protocol.core.room_roster import RoomStatement
@@ -16,7 +16,6 @@ from gossipchat.chat.protocol.private_rooms.room_signer import (
     change_entry,
     snapshot_entries,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import TeamRank
 
 

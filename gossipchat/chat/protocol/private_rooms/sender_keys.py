@@ -8,7 +8,7 @@ replaced unless it was shared with exactly the room's current devices.
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import EntryId, FeedId
+from gossipchat.base.types import EntryId, FeedId, PersonId
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.protocol.core.encryption import NONCE_BYTES, MessageCipher, RoomKey
@@ -16,7 +16,6 @@ from gossipchat.chat.protocol.core.room_roster import RoomStatement
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
 from gossipchat.chat.protocol.private_rooms.room_access import RoomAccess
-from gossipchat.chat.team.person import PersonId
 
 
 class SenderKeys:

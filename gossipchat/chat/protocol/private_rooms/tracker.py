@@ -31,7 +31,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, StorageError, UsageError
 from gossipchat.base.memory import MIB, LruCache, MemoryCap, MemoryUsage
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryKind, try_decode
@@ -54,7 +54,6 @@ from gossipchat.chat.protocol.private_rooms.room_decryption import decrypt_store
 from gossipchat.chat.protocol.private_rooms.room_keys import RoomKeys
 from gossipchat.chat.protocol.private_rooms.room_loader import RoomLoader, Steps
 from gossipchat.chat.room_names import RoomName, new_private_room_name
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.warnings import ROSTER_UNREADABLE
 from gossipchat.cluster.effects import Notify
 

@@ -20,7 +20,7 @@ from sys import getsizeof
 from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import EntryId, Reference
+from gossipchat.base.types import EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import (
     WRITTEN_KINDS,
     Amendment,
@@ -58,7 +58,6 @@ from gossipchat.chat.storage.schema.messages import (
     TARGET_ORDER_KEY,
     kind_in,
 )
-from gossipchat.chat.team.person import PersonId
 
 MAX_TARGETS_PER_QUERY = 500
 """Maximum number of references that one query looks up amendments for."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import HISTORY_KINDS
 from gossipchat.chat.model.conversation import Conversation, DirectConversation, Room
 from gossipchat.chat.model.conversation_info import ConversationKind
@@ -21,7 +22,6 @@ from gossipchat.chat.storage.messages.scopes import (
     scope_filter,
 )
 from gossipchat.chat.storage.schema.messages import IS_TOPIC, kind_in
-from gossipchat.chat.team.person import PersonId
 
 MAX_CONVERSATIONS = 10_000
 """Maximum number of conversations that are listed. That is more than two new rooms a

@@ -15,7 +15,14 @@ from typing import Any, TypeVar
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.system.database_errors import corruption_error
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, FeedId, Reference
+from gossipchat.base.types import (
+    MAX_SEQ,
+    AuthorKey,
+    EntryId,
+    FeedId,
+    PersonId,
+    Reference,
+)
 from gossipchat.chat.model.bodies import Edit, Written
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
@@ -49,7 +56,6 @@ from gossipchat.chat.storage.messages.scopes import (
 from gossipchat.chat.storage.messages.shared_results import SharedResults
 from gossipchat.chat.storage.people import read_unloaded_people
 from gossipchat.chat.team.identity.statements import PersonRecord
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.replication.events import CorruptionFound
 

@@ -21,7 +21,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.bodies import (
     Addition,
     Body,
@@ -46,7 +46,6 @@ from gossipchat.chat.protocol.core.decoding import formatting_of
 from gossipchat.chat.protocol.core.deletions import empty_body
 from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
 from gossipchat.chat.storage.schema.threads import EVERYONE
-from gossipchat.chat.team.person import PersonId
 
 DAMAGED_TEXT = "[This text is damaged on disk]"
 """The text of a damaged message. Unlike a flag, it reaches every client and quote."""

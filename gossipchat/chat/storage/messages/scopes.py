@@ -7,11 +7,10 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from gossipchat.base.types import Reference
+from gossipchat.base.types import PersonId, Reference
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.storage.engine.columns import to_signed
-from gossipchat.chat.team.person import PersonId
 
 
 class PartialRoom(Struct, frozen=True, kw_only=True):

@@ -27,7 +27,7 @@ from typing import NamedTuple
 
 from gossipchat.base.containers import batched
 from gossipchat.base.errors import UsageError
-from gossipchat.base.types import EntryId, SortPosition
+from gossipchat.base.types import EntryId, PersonId, SortPosition
 from gossipchat.chat.model.bodies import Edit, MessageKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, Term, mark_matches, matches
@@ -45,7 +45,6 @@ from gossipchat.chat.storage.messages.scopes import (
     scope_filter,
 )
 from gossipchat.chat.storage.schema.search import IS_SEARCHED, SEARCH_INDEX, SHARD_SIZE
-from gossipchat.chat.team.person import PersonId
 
 INDEX_STEP = 1000
 """Maximum number of entries that are indexed in one transaction, which takes about 20

@@ -10,8 +10,8 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import Any, TypeVar
 
 from gossipchat.base.memory import LruCache
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.team.person import PersonId
 
 T = TypeVar("T")
 

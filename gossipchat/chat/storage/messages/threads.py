@@ -13,7 +13,7 @@ import sqlite3
 from collections.abc import Iterator
 from hashlib import sha256
 
-from gossipchat.base.types import MAX_SEQ, EntryId, Reference
+from gossipchat.base.types import MAX_SEQ, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
@@ -34,7 +34,6 @@ from gossipchat.chat.storage.messages.scopes import (
 )
 from gossipchat.chat.storage.schema.rules import IS_MEMBER
 from gossipchat.chat.storage.schema.threads import EVERYONE
-from gossipchat.chat.team.person import PersonId
 
 MAX_EXAMINED_THREADS = 1000
 """Number of the most recently active threads that are checked for a first message."""

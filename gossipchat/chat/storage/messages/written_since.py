@@ -3,14 +3,13 @@
 import json
 from typing import NamedTuple
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.storage.messages.amendments import apply_amendments
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.schema.messages import kind_in
-from gossipchat.chat.team.person import PersonId
 
 PAGE_ENTRIES = 200
 

@@ -16,7 +16,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, StorageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.room_view import InvitedTopic, PrivateRoomSummary
 from gossipchat.chat.model.rules import Rule, RuleKey, RuleValue
@@ -36,7 +36,6 @@ from gossipchat.chat.storage.engine.columns import to_signed, to_unsigned
 from gossipchat.chat.storage.engine.database import fetch_value
 from gossipchat.chat.storage.engine.marks import get_mark
 from gossipchat.chat.storage.schema.private_rooms import AFFECTS_MEMBERS, IS_ROOM_KEY
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import (
     UnreadableStatementError,
     statement_signer,

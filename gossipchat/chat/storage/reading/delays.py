@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import Struct
 
-from gossipchat.base.types import AuthorKey, SortPosition
+from gossipchat.base.types import AuthorKey, PersonId, SortPosition
 from gossipchat.chat.model.bodies import Amendment, Topic, kinds_of
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.entries import try_decode
@@ -37,7 +37,6 @@ from gossipchat.chat.storage.reading.unread import (
     unread_filter,
 )
 from gossipchat.chat.storage.schema.messages import kind_in
-from gossipchat.chat.team.person import PersonId
 
 END_OF_TIME = 2**62
 

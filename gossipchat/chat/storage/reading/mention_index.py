@@ -14,7 +14,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
@@ -25,7 +25,6 @@ from gossipchat.chat.storage.messages.scopes import scope_filter
 from gossipchat.chat.storage.schema.messages import kind_in
 from gossipchat.chat.storage.schema.rules import IS_MEMBER
 from gossipchat.chat.storage.schema.threads import EVERYONE
-from gossipchat.chat.team.person import PersonId
 
 MAX_CANDIDATES = 1000
 """Maximum number of results. All edits of a message count as one."""

@@ -24,7 +24,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.protocol.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
@@ -40,7 +40,6 @@ from gossipchat.chat.storage.engine.columns import (
     unpack_devices,
 )
 from gossipchat.chat.storage.engine.database import fetch_value
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.ranges import NO_RANGES, Ranges, span
 
 THREAD_KEY = "coalesce((SELECT key FROM threads WHERE id = entries.thread), 0)"

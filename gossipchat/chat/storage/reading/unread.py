@@ -23,7 +23,14 @@ from msgspec.json import decode
 from msgspec.structs import replace
 
 from gossipchat.base.containers import batched
-from gossipchat.base.types import MAX_SEQ, AuthorKey, EntryId, Reference, SortPosition
+from gossipchat.base.types import (
+    MAX_SEQ,
+    AuthorKey,
+    EntryId,
+    PersonId,
+    Reference,
+    SortPosition,
+)
 from gossipchat.chat.model.bodies import (
     UNREAD_KINDS,
     Addition,
@@ -79,7 +86,6 @@ from gossipchat.chat.storage.reading.read_sets import (
 )
 from gossipchat.chat.storage.schema.messages import kind_in
 from gossipchat.chat.storage.schema.threads import EVERYONE
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import MAX_ORDER_KEY
 from gossipchat.cluster.log.ranges import Ranges, span
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.identity.handles import skeletons
-from gossipchat.chat.team.person import PersonId
 
 MIN_SUFFIX_DIGITS = 4
 

@@ -4,19 +4,13 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.chat.team.identity.hosted import account_of
 from gossipchat.chat.team.identity.person_records import PersonRecords
 from gossipchat.chat.team.identity.roster_index import RosterIndex
 from gossipchat.chat.team.identity.statements import DeviceVersion, PersonRecord
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    PersonId,
-    PersonKind,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind, person_id
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 
 MAX_DEVICE_NAMES = 32

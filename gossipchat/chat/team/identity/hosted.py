@@ -13,15 +13,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    CheckedPersonId,
-    PersonId,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, CheckedPersonId, person_id
 from gossipchat.chat.team.roster.statements import Team, public_key_of, sign_consent
 
 _KEY_BYTES = 32

@@ -6,7 +6,7 @@ from hashlib import sha256
 from msgspec.structs import replace
 
 from gossipchat.base.errors import ChangedKeyError, UnknownPersonError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.team.identity.device_directory import DeviceDirectory
 from gossipchat.chat.team.identity.handles import skeletons
@@ -16,7 +16,7 @@ from gossipchat.chat.team.identity.nick_directory import (
 )
 from gossipchat.chat.team.identity.person_records import PersonRecords
 from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.chat.team.person import Person, PersonId, PersonKind
+from gossipchat.chat.team.person import Person, PersonKind
 from gossipchat.chat.warnings import NICK_DISPUTED
 
 MAX_FORMER_HANDLES = 3

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from msgspec.structs import replace
 
 from gossipchat.base.errors import HandleTakenError, RefusedError, UnknownPersonError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.identity.claims import Claim, ClaimRank
 from gossipchat.chat.team.identity.device_directory import DeviceDirectory
 from gossipchat.chat.team.identity.handles import (
@@ -22,14 +23,7 @@ from gossipchat.chat.team.identity.statements import (
     PersonRecord,
     ServerProfile,
 )
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    Person,
-    PersonId,
-    PersonKind,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, Person, PersonKind, person_id
 
 MAX_LOCAL_PEOPLE = 1280
 """Maximum number of current people on this node."""

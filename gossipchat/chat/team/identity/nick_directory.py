@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from gossipchat.base.errors import AmbiguousHandleError, UnknownPersonError, short_repr
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.identity.claims import (
     MIN_SUFFIX_DIGITS,
     Claim,
@@ -17,7 +18,7 @@ from gossipchat.chat.team.identity.handles import (
 )
 from gossipchat.chat.team.identity.person_records import PersonRecords
 from gossipchat.chat.team.identity.statements import PersonRecord
-from gossipchat.chat.team.person import Person, PersonId, PersonKind
+from gossipchat.chat.team.person import Person, PersonKind
 
 MAX_LISTED_CLAIMANTS = 8
 """Maximum number of nicks in the error for an ambiguous handle."""

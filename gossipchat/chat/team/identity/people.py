@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.chat.team.identity.device_directory import DeviceDirectory
 from gossipchat.chat.team.identity.handles import SUFFIX_SEPARATOR
@@ -30,14 +30,7 @@ from gossipchat.chat.team.identity.statements import (
     PersonRecord,
     ServerProfile,
 )
-from gossipchat.chat.team.person import (
-    OWNER,
-    Person,
-    PersonId,
-    PersonKind,
-    Role,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, Person, PersonKind, Role, person_id
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 
 UNKNOWN_SUFFIX_DIGITS = 12

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.memory import KIB, MemoryUsage
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.identity.handles import skeletons
 from gossipchat.chat.team.identity.statements import PersistPeople, PersonRecord
-from gossipchat.chat.team.person import OWNER, AccountId, PersonId, PersonKind
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind
 
 MAX_REMOTE_PEOPLE = 4096
 """Maximum number of people on other nodes in the table, apart from a team's roster."""

@@ -2,10 +2,10 @@
 
 from functools import cached_property
 
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.team.identity.handles import suggest_handle
 from gossipchat.chat.team.identity.hosted import account_of
-from gossipchat.chat.team.person import OWNER, AccountId, PersonId, Role, person_id
+from gossipchat.chat.team.person import OWNER, AccountId, Role, person_id
 from gossipchat.chat.team.roster.endorsements import RemovedKeys
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import DeviceList, RosterGrant, TeamRank

@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.room_names import MAX_ROOM_CHARACTERS
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.chat.team.identity.handles import validate_display_name, validate_handle
@@ -16,7 +16,6 @@ from gossipchat.chat.team.person import (
     OWNER,
     CheckedAccountId,
     CheckedPersonId,
-    PersonId,
     PersonKind,
     person_id,
 )

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import Struct
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.identity.handles import skeletons, validate_handle
 from gossipchat.chat.team.joining.join_messages import (
     DenialReason,
@@ -21,7 +21,7 @@ from gossipchat.chat.team.joining.join_messages import (
     inquiry_claim,
     invite_id,
 )
-from gossipchat.chat.team.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, CheckedPersonId, person_id
 from gossipchat.chat.team.roster.changes import sign_device_list, sign_grant
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import (

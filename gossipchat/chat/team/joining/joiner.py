@@ -4,6 +4,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from gossipchat.base.errors import DecodeError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.team.joining.join_messages import (
     JoinApplication,
     JoinApproval,
@@ -12,7 +13,7 @@ from gossipchat.chat.team.joining.join_messages import (
     application_claim,
     inquiry_claim,
 )
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.chat.team.roster.changes import sign_grant
 from gossipchat.chat.team.roster.evaluation import evaluate
 from gossipchat.chat.team.roster.statements import (

@@ -8,8 +8,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster.endorsements import keeping_endorsements
 from gossipchat.chat.team.roster.evaluation import (
     TeamRoster,

@@ -13,8 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster.changes import (
     approved_roster,
     roster_without,

@@ -14,8 +14,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster.endorsements import RemovedKeys
 from gossipchat.chat.team.roster.statements import (
     MAX_DEVICES,

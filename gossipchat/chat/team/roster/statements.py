@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct, msgpack
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.chat.team.person import OWNER, CheckedPersonId, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, CheckedPersonId, person_id
 from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.cluster.log.chains import CutoffTip
 

@@ -3,8 +3,7 @@
 from collections import Counter
 
 from gossipchat.base.memory import KIB, MIB
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.sync.verification import ReceivedStatements
 
 SMALL_BYTES = 8 * KIB

@@ -5,8 +5,7 @@ from collections.abc import Iterable, Set
 from hashlib import sha256
 from itertools import chain
 
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster.evaluation import TeamRoster, VoidReason
 from gossipchat.chat.team.roster.statements import (
     DeviceList,

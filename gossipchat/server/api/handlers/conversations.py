@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.system.iso_times import iso_time
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.bodies import (
     Action,
     Addition,
@@ -31,7 +32,7 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.room_view import RoomMember, RoomState
 from gossipchat.chat.node.services.people.preferences import MuteTarget
 from gossipchat.chat.room_names import new_private_room_name
-from gossipchat.chat.team.person import PersonChanged, PersonId
+from gossipchat.chat.team.person import PersonChanged
 from gossipchat.cluster.member.async_utils import Unsubscribe
 from gossipchat.server.api.caller import Caller
 from gossipchat.server.api.dispatch import Handlers

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.system.iso_times import iso_time
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import (
     ConversationId,
     DirectConversation,
@@ -18,7 +18,7 @@ from gossipchat.chat.node.chat_node import ChatNode
 from gossipchat.chat.node.services.team.host import WEB_UI_DISABLED, HostedLink
 from gossipchat.chat.node.services.team.hosting import Hosting
 from gossipchat.chat.team.joining.inviter import describe_computer
-from gossipchat.chat.team.person import Person, PersonChanged, PersonId, PersonKind
+from gossipchat.chat.team.person import Person, PersonChanged, PersonKind
 from gossipchat.cluster.member.async_utils import Unsubscribe
 from gossipchat.cluster.membership.events import Status
 from gossipchat.server.api.caller import Caller

@@ -17,7 +17,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.system.iso_times import iso_time
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
@@ -35,7 +35,7 @@ from gossipchat.chat.node.services.alerts.webhooks import (
     find_private_room,
     no_such_webhook,
 )
-from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.chat.team.person import Role
 from gossipchat.cluster.member.async_utils import poll_until
 from gossipchat.server.api.caller import Caller
 from gossipchat.server.api.dispatch import Handlers

@@ -15,7 +15,7 @@ from gossipchat.api.private_room_text import (
 )
 from gossipchat.api.schema import InputResult
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
-from gossipchat.base.types import MESSAGE_LINK_PREFIX, EntryId
+from gossipchat.base.types import MESSAGE_LINK_PREFIX, EntryId, PersonId
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, Emote, Say, Written
 from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
@@ -28,7 +28,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.markup.links import MESSAGE_LINK
 from gossipchat.chat.node.services.messaging.conversation_names import NAME_PREFIXES
-from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.server.api import rendering
 from gossipchat.server.api.caller import Caller
 from gossipchat.server.api.handlers import conversations, messages, people

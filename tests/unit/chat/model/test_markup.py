@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from msgspec import json
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.markup import find_mentions, may_have_markup, parse_markup
 from gossipchat.chat.model.markup.links import MAX_URL_CHARACTERS, is_safe_url
 from gossipchat.chat.model.markup.mentions import unknown_nicks
@@ -33,7 +34,6 @@ from gossipchat.chat.model.spans import (
     walk,
     with_current_nicks,
 )
-from gossipchat.chat.team.person import PersonId
 
 ANNA = PersonId("a" * 32)
 OTHER_BERT = PersonId("b" * 32)

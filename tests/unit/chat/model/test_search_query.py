@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import parse_room
 from gossipchat.chat.model.markup import parse_markup
@@ -16,7 +16,6 @@ from gossipchat.chat.model.search_query import (
 )
 from gossipchat.chat.model.spans import Match, Spans, plain_text, walk
 from gossipchat.chat.model.words import search_form, stream_safe
-from gossipchat.chat.team.person import PersonId
 
 
 def result_for(query: str, text: str) -> Spans:

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.msgpack import encode
 
-from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.types import Address, AuthorKey, PersonId
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
@@ -15,7 +15,7 @@ from gossipchat.chat.protocol.core import events
 from gossipchat.chat.protocol.core.events import SendRequest
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.storage.messages.broadcasts import read_broadcasts
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.cluster.effects import RequestRejected
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry

@@ -10,7 +10,14 @@ from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
 from gossipchat.base.errors import ConfigError, RefusedError, UsageError
-from gossipchat.base.types import Address, AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.base.types import (
+    Address,
+    AuthorKey,
+    EntryId,
+    FeedId,
+    NodeName,
+    PersonId,
+)
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.model.presence_types import (
     Presence,
@@ -23,7 +30,7 @@ from gossipchat.chat.protocol.core.events import Effect, StoredChat
 from gossipchat.chat.protocol.core.state import ChatState, ChatTimer
 from gossipchat.chat.protocol.presence.profiles import profiles_in
 from gossipchat.chat.protocol.presence.tracker import PresenceTable
-from gossipchat.chat.team.person import AccountId, PersonId
+from gossipchat.chat.team.person import AccountId
 from gossipchat.cluster.effects import Notify, Publish, StartTimer
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry

@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.protocol.core.encryption import NodeCipher
 from gossipchat.chat.protocol.core.shared_items import (
     HeldItem,
@@ -21,7 +21,6 @@ from gossipchat.chat.protocol.core.shared_items import (
     write_handover,
 )
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import Entry
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of

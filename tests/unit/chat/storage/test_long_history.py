@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.types import MAX_SEQ, Reference
+from gossipchat.base.types import MAX_SEQ, PersonId, Reference
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom
@@ -51,7 +51,6 @@ from gossipchat.chat.storage.reading.unread import (
     with_bookmark,
 )
 from gossipchat.chat.storage.schema import SCHEMA
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.entry import Entry
 from tests.unit.chat.storage.builders import (
     ANN_ID,

@@ -12,7 +12,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from gossipchat.api.protocol import JsonObject
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 from gossipchat.server.api.chat_api import ChatConnection
 from gossipchat.server.api.message_streams import MessageTotals
 from gossipchat.server.api.turns import TURN_BUDGET, Pacer

@@ -7,13 +7,13 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.node.services.people.choices import Choices, Subjects
 from gossipchat.chat.node.services.people.do_not_disturb import (
     CHECK_INTERVAL,
     DoNotDisturb,
 )
-from gossipchat.chat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode

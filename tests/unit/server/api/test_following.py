@@ -10,13 +10,12 @@ from twisted.internet.defer import Deferred, succeed
 
 from gossipchat.api.schema import Done
 from gossipchat.base.errors import StorageError
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import Edit, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
 from gossipchat.chat.protocol.core.events import DeliverNews
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.membership.events import Status
 from gossipchat.server.api.connection import MAX_STREAMS

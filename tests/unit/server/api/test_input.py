@@ -5,7 +5,7 @@ import pytest
 from gossipchat.api import schema
 from gossipchat.api.protocol import JsonObject
 from gossipchat.base.errors import RateLimitError
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 from gossipchat.cluster.membership.events import Status
 from gossipchat.server.api.slash.descriptions import describe_person
 from gossipchat.server.api.slash.table import COMMANDS, COMMANDS_BY_NAME

@@ -18,8 +18,8 @@ import pytest
 
 from gossipchat.api import schema
 from gossipchat.api.protocol import JsonObject
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.chat.team.person import PersonId
 from gossipchat.server.api.chat_handlers import HANDLERS
 from gossipchat.server.api.slash.table import COMMANDS_BY_NAME
 from tests.fakes import FakeNode

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from twisted.internet.threads import deferToThread
 
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import PersonId
 from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.web.server import WebFrontend
 from tests.fakes import FakeNode

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model import spans as tree
 from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
 from gossipchat.chat.model.bodies import Notice
@@ -22,7 +23,6 @@ from gossipchat.chat.model.spans import Severity, Span, Spans, Text
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.chat.protocol.core.decoding import formatting_of
 from gossipchat.chat.protocol.core.deletions import empty_body
-from gossipchat.chat.team.person import PersonId
 from gossipchat.client.layout import lay_out
 from gossipchat.cluster.log.entry import MAX_ENTRY_BYTES
 from gossipchat.server.irc.formatting import render_spans

@@ -31,6 +31,7 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat import warnings
 from gossipchat.chat.data_files import PUSH_FILE
@@ -42,7 +43,6 @@ from gossipchat.chat.node.services.messaging.person_view import PersonView
 from gossipchat.chat.node.services.people.accounts import Accounts
 from gossipchat.chat.node.services.people.revocations import Revocations
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.running import RunningMember
 

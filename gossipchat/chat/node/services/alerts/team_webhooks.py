@@ -13,10 +13,9 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import StorageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.node.services.people.revocations import Revocations
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 
 HOST_DIGITS = 32
 """Hex digits of the host's key in an order. A revoked ID can have 64 characters."""

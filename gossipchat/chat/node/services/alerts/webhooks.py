@@ -35,7 +35,7 @@ from gossipchat.base.errors import (
     short_repr,
 )
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.warnings import RESTART_SECONDS, Problem
 from gossipchat.chat.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Notice
@@ -59,7 +59,7 @@ from gossipchat.chat.team.identity.statements import (
     MAX_WEBHOOKS_PER_BOT,
     AnnouncedWebhook,
 )
-from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.chat.warnings import WEBHOOK_REFUSED, WEBHOOK_REFUSING
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 from gossipchat.cluster.member.running import RunningMember

@@ -24,8 +24,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gossipchat.base.invisible import shorten_file_name
-from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 
 _KEY_PURPOSE = b"gossipchat file links 1"
 

@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 from gossipchat.base.containers import BoundedDict, batched
 from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.system.files import path_exists
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.base.usage import FileUsage
 from gossipchat.chat.files import events
 from gossipchat.chat.files.config import FilesConfig
@@ -56,7 +56,6 @@ from gossipchat.chat.storage.files.file_storage import (
     FileRole,
     FileStorage,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.events import RosterChanged
 from gossipchat.cluster.member.async_utils import (
     CoalescedCall,

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore
 
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.attachments import (
     IMAGE_TYPES,
@@ -28,7 +28,6 @@ from gossipchat.chat.model.media_formats import (
     require_removable_metadata,
 )
 from gossipchat.chat.storage.files.file_storage import FileDraft, FileStorage
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.cluster.member.net.reactor import INodeReactor
 

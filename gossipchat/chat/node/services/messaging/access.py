@@ -7,7 +7,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -25,7 +25,6 @@ from gossipchat.chat.storage.messages.scopes import (
 )
 from gossipchat.chat.storage.reading.unread import is_mention
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 
 MAX_FORMER_DEVICES = 256
 """Maximum number of a person's former devices that are checked for replies. A reply to

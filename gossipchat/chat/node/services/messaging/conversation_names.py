@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -15,7 +16,6 @@ from gossipchat.chat.model.room_view import RoomState
 from gossipchat.chat.node.services.messaging.access import Access
 from gossipchat.chat.node.services.messaging.rooms import RoomService
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import deferred
 
 NAME_PREFIXES = ("#", "&", "@")

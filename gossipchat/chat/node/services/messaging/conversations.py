@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import GossipChatError, StorageError
 from gossipchat.base.system.iso_times import iso_time
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -69,7 +69,6 @@ from gossipchat.chat.storage.reading.unread import (
     update_unread,
     with_bookmark,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import (
     CoalescedCall,
     Unsubscribe,

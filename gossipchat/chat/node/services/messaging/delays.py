@@ -31,7 +31,7 @@ from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import StorageError
 from gossipchat.base.outages import Cause
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import NOTICEABLE_DELAY_MS, AuthorKey, NodeName
+from gossipchat.base.types import NOTICEABLE_DELAY_MS, AuthorKey, NodeName, PersonId
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.message import (
@@ -49,7 +49,6 @@ from gossipchat.chat.storage.reading.delays import (
     Run,
     write_delays,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
 from gossipchat.cluster.member.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.cluster.member.monitoring.flapping import FLAP_COUNT

@@ -10,6 +10,7 @@ messages of the other, a *duplicate*, are shown and counted as part of it.
 from twisted.internet.defer import Deferred, succeed
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import (
     Conversation,
     PrivateRoom,
@@ -19,7 +20,6 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.node.services.messaging.rooms import RoomService
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import Signal
 
 

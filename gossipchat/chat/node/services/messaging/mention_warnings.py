@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 from gossipchat.base.errors import AmbiguousHandleError, UnknownPersonError
 from gossipchat.base.invisible import escape_invisible
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.markup.mentions import nicks_in, unknown_nicks
 from gossipchat.chat.model.spans import Mention, Text, walk
 from gossipchat.chat.team.identity.handles import MAX_HANDLE_CHARACTERS
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 
 MAX_LISTED = 3
 

@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import AuthorKey, EntryId, FeedId, PageBound
+from gossipchat.base.types import AuthorKey, EntryId, FeedId, PageBound, PersonId
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -38,7 +38,6 @@ from gossipchat.chat.storage.messages.pages import gaps_in, read_history
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.messages.rows import Level
 from gossipchat.chat.storage.messages.scopes import ConversationScope, Thread
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.effects import BackfillRequest, Gap
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.running import RunningMember

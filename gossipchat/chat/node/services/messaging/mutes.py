@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.node.services.messaging.access import Access
@@ -12,7 +13,6 @@ from gossipchat.chat.node.services.messaging.conversation_names import Conversat
 from gossipchat.chat.node.services.messaging.conversations import ConversationList
 from gossipchat.chat.node.services.people.preferences import MuteTarget, Preferences
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 

@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError
-from gossipchat.base.types import SortPosition
+from gossipchat.base.types import PersonId, SortPosition
 from gossipchat.base.wording import join_with_and, start_sentence
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
@@ -44,7 +44,7 @@ from gossipchat.chat.storage.reading.delays import (
     was_in_use,
 )
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.chat.team.person import OWNER, Person, PersonKind
 from gossipchat.cluster.member.async_utils import (
     CoalescedCall,
     Unsubscribe,

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room, is_group
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules, Rule, RuleKey
@@ -16,7 +17,6 @@ from gossipchat.chat.node.services.messaging.rooms import RoomService
 from gossipchat.chat.node.services.messaging.sidebar import PersonSidebar
 from gossipchat.chat.protocol.core.events import PrivateRoomChanged, RuleChanged
 from gossipchat.chat.storage.messages.conversations import summarize_conversations
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import Unsubscribe, deferred
 
 

@@ -19,7 +19,7 @@ from gossipchat.base.errors import (
     GossipChatError,
     RefusedError,
 )
-from gossipchat.base.types import EntryId
+from gossipchat.base.types import EntryId, PersonId
 from gossipchat.chat.model.bodies import (
     Invitation,
     Join,
@@ -52,7 +52,6 @@ from gossipchat.chat.storage.messages.conversations import (
     read_topic,
     summarize_conversations,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.running import RunningMember

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import NOTICEABLE_DELAY_MS, EntryId, Reference
+from gossipchat.base.types import NOTICEABLE_DELAY_MS, EntryId, PersonId, Reference
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     WITHDRAWAL,
@@ -56,7 +56,6 @@ from gossipchat.chat.storage.messages.amendments import (
     reactions_by,
 )
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import deferred
 
 MAX_PENDING_WAITS = 256

@@ -30,13 +30,14 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError, StorageError
+from gossipchat.base.types import PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.data_files import CREDENTIALS_FILE
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.people.revocations import Revocations
 from gossipchat.chat.team.identity.local_names import IS_A_SERVER
 from gossipchat.chat.team.joining.typed_text import decode_typed, encode_typed
-from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.chat.warnings import PASSWORD_EXPOSED
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.cluster.member.state_files import StateFiles, read_file

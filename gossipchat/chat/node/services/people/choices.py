@@ -21,6 +21,7 @@ from msgspec import Meta, Struct, msgpack
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MIB
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.chat.data_files import CHOICES_FILE
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -34,7 +35,6 @@ from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.chat.protocol.core.shared_items import HeldItem, ItemKind, SharedItem
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.team.identity.handles import ID_PATTERN
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import COUNTER_BITS, OrderClock, clamp_to_plausible
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.state_files import StateFiles

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.errors import HandleTakenError, RateLimitError
 from gossipchat.base.token_bucket import TokenBucket
-from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.base.types import AuthorKey, NodeName, PersonId
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.presence_types import (
     PeopleEdited,
@@ -31,7 +31,6 @@ from gossipchat.chat.team.person import (
     AccountId,
     Person,
     PersonChanged,
-    PersonId,
     PersonKind,
     ServerChanged,
 )

@@ -19,9 +19,9 @@ from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.system.iso_times import iso_time
 from gossipchat.base.system.local_time import find_zone, local_time, local_zone_name
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.chat.node.services.people.choices import Choice, Choices, Target
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.async_utils import (
     CoalescedCall,
     Unsubscribe,

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.data_files import CHOICES_FILE
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.node.services.people.choices import (
@@ -22,7 +23,6 @@ from gossipchat.chat.node.services.people.choices import (
 )
 from gossipchat.chat.protocol.core.shared_items import HeldItem
 from gossipchat.chat.storage.reading.read_sets import BookmarkKey
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.state_files import StateFiles
 
 MAX_MUTED = 1000

@@ -3,10 +3,9 @@
 from collections import Counter
 from functools import lru_cache
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.identity.handles import SUFFIX_SEPARATOR
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.member.bootstrap import key_suffix
 
 SUFFIX_DIGITS = 6

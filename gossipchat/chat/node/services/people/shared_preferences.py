@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, short_repr
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.node.services.people.preferences import Preferences
@@ -36,7 +36,6 @@ from gossipchat.chat.protocol.core.shared_items import (
 )
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.reading.read_sets import set_devices, unshared_pages
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.warnings import KEYS_AWAITED, REMOVAL_UNDONE
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
 

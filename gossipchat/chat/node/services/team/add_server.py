@@ -10,7 +10,7 @@ import os
 from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import DecodeError, PeerError, RefusedError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.node.machines import find_team, team_of
 from gossipchat.chat.team.joining.inviter import Inviter
 from gossipchat.chat.team.joining.join_code import JoinCode, fingerprint_of
@@ -27,7 +27,6 @@ from gossipchat.chat.team.joining.join_messages import (
     ServerRequest,
     ServerResponse,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.chat.team.sync.events import AddStatementsRequest
 from gossipchat.cluster.member.net.joins import send_invite_query

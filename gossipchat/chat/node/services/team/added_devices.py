@@ -4,12 +4,11 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat import warnings
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.team.roster_text import RosterText
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.sync.machine import TeamMachine
 

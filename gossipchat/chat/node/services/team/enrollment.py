@@ -29,7 +29,7 @@ from gossipchat.base.errors import (
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.system.data_files import IDENTITY_FILE, DataFile
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.base.types import Address, AuthorKey, PersonId, split_host_port
 from gossipchat.chat.data_files import (
     CHOICES_FILE,
     CONTACTS_FILE,
@@ -77,7 +77,7 @@ from gossipchat.chat.team.joining.joiner import (
     inquire,
     verify_approval,
 )
-from gossipchat.chat.team.person import OWNER, PersonId, person_id
+from gossipchat.chat.team.person import OWNER, person_id
 from gossipchat.chat.team.roster.statements import (
     MAX_NAME_CHARACTERS,
     TeamRank,

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, StorageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.data_files import HOSTED_KEYS_FILE
 from gossipchat.chat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
 from gossipchat.chat.node.machines import chat_of
@@ -33,7 +33,7 @@ from gossipchat.chat.node.web_access import WebAccess
 from gossipchat.chat.protocol.core.events import AddHostedDevice
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.chat.team.identity.hosted import HostedKeys
-from gossipchat.chat.team.person import CheckedPersonId, Person, PersonId
+from gossipchat.chat.team.person import CheckedPersonId, Person
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import DeviceProof
 from gossipchat.cluster.log.chains import CutoffTip

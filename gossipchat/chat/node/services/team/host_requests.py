@@ -25,11 +25,10 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import DecodeError, GossipChatError, RefusedError
 from gossipchat.base.invisible import escape_invisible
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.model.entries import Bytes32, try_decode
 from gossipchat.chat.node.machines import chat_of
 from gossipchat.chat.team.encryption_keys import seal
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.running import RunningMember

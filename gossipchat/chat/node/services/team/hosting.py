@@ -14,7 +14,7 @@ from gossipchat.base.errors import (
     HandleTakenError,
     RefusedError,
 )
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.node.services.durable_log.out_of_date import (
     catch_up_before_linking,
 )
@@ -35,7 +35,7 @@ from gossipchat.chat.node.services.team.servers import Servers
 from gossipchat.chat.node.services.team.team_admin import TeamAdmin
 from gossipchat.chat.team.identity.handles import validate_display_name, validate_handle
 from gossipchat.chat.team.joining.inviter import is_handle_taken
-from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.chat.team.person import Person
 from gossipchat.chat.team.roster.edits import RosterEdit
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import (

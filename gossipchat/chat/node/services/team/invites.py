@@ -26,7 +26,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.base.types import Address, AuthorKey, PersonId, split_host_port
 from gossipchat.chat.data_files import INVITES_FILE
 from gossipchat.chat.node.machines import is_server, team_of
 from gossipchat.chat.node.services.durable_log.out_of_date import (
@@ -56,7 +56,7 @@ from gossipchat.chat.team.joining.join_messages import (
     JoinInquiry,
     JoinOffer,
 )
-from gossipchat.chat.team.person import Person, PersonId
+from gossipchat.chat.team.person import Person
 from gossipchat.chat.team.roster.statements import DeviceProof, RosterStatement
 from gossipchat.chat.team.sync.events import AddStatementsRequest
 from gossipchat.cluster.member.async_utils import deferred

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.wording import join_with_and, pluralize
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.team.roster_text import RosterText
-from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.chat.team.roster.admins import admins_of
 from gossipchat.chat.team.roster.edits import RosterEdit
 from gossipchat.chat.team.roster.evaluation import TeamRoster

@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Iterable
 
 from gossipchat.base.errors import UsageError, short_repr
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.team.identity.handles import validate_handle
-from gossipchat.chat.team.person import PersonId, PersonKind
+from gossipchat.chat.team.person import PersonKind
 from gossipchat.chat.team.roster.edits import RosterEdit
 from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import (

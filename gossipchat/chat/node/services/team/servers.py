@@ -17,7 +17,7 @@ from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.invisible import escape_invisible
 from gossipchat.base.status import StatusWarning
-from gossipchat.base.types import Address, AuthorKey, split_host_port
+from gossipchat.base.types import Address, AuthorKey, PersonId, split_host_port
 from gossipchat.base.urls import normalize_https_url
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
@@ -34,7 +34,6 @@ from gossipchat.chat.team.identity.statements import (
     MAX_SERVER_WARNINGS,
     ServerProfile,
 )
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.warnings import SERVER_WARNING
 from gossipchat.cluster.member.bootstrap import key_suffix
 from gossipchat.cluster.member.config.options import HostPort

@@ -22,7 +22,7 @@ from gossipchat.base.errors import (
     StorageError,
     short_repr,
 )
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.data_files import DISMISSED_FILE
 from gossipchat.chat.node.datadir.recovery_key import (
@@ -44,7 +44,7 @@ from gossipchat.chat.node.services.team.removal_text import (
     may_have_webhooks,
 )
 from gossipchat.chat.node.services.team.roster_text import RosterText
-from gossipchat.chat.team.person import PersonId, Role
+from gossipchat.chat.team.person import Role
 from gossipchat.chat.team.roster.changes import CutoffsTooLargeError, sign_device_list
 from gossipchat.chat.team.roster.edits import (
     NotPermittedError,

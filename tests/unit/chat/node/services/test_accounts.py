@@ -9,6 +9,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import RefusedError, StorageError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.data_files import CREDENTIALS_FILE
 from gossipchat.chat.node.services.durable_log.revocation_feed import (
     StoredRevocationFeed,
@@ -29,7 +30,6 @@ from gossipchat.chat.node.services.people.revocations import (
     Revocations,
 )
 from gossipchat.chat.team.identity.local_names import IS_A_SERVER
-from gossipchat.chat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode

@@ -5,7 +5,7 @@ from msgspec import msgpack
 from twisted.internet.defer import maybeDeferred
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import Reference
+from gossipchat.base.types import PersonId, Reference
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     Edit,
@@ -20,7 +20,7 @@ from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.protocol.core.events import Persist, StoredBatch
 from gossipchat.chat.room_names import room_name
-from gossipchat.chat.team.person import OWNER, PersonId
+from gossipchat.chat.team.person import OWNER
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.entry import Entry
 from gossipchat.cluster.log.feed import Author

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, execute, succeed
 
 from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.system.wall_clock import wall_ms
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, PersonId
 from gossipchat.chat.data_files import INVITES_FILE
 from gossipchat.chat.node.machines import team_of
 from gossipchat.chat.node.services.team.invites import (
@@ -36,7 +36,6 @@ from gossipchat.chat.team.joining.join_messages import (
     invite_id,
 )
 from gossipchat.chat.team.joining.joiner import apply_to_join
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster.statements import public_key_of
 from gossipchat.cluster.member.state_files import write_file
 from gossipchat.cluster.membership.events import Status

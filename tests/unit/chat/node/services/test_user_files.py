@@ -7,6 +7,7 @@ from msgspec import msgpack
 from twisted.internet.task import Clock
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import PersonId
 from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
@@ -35,7 +36,6 @@ from gossipchat.chat.protocol.core.shared_items import (
     SharedItem,
 )
 from gossipchat.chat.room_names import RoomName
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
 from gossipchat.cluster.member.state_files import RETRY_DELAY
 from testbed.inline import inline_files

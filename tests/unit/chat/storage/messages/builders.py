@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterator
 
-from gossipchat.base.types import AuthorKey, Reference
+from gossipchat.base.types import AuthorKey, PersonId, Reference
 from gossipchat.chat.model.bodies import (
     MessageKind,
     Redaction,
@@ -12,7 +12,6 @@ from gossipchat.chat.model.bodies import (
 )
 from gossipchat.chat.protocol.core.deletions import DeletionHeaders
 from gossipchat.chat.protocol.core.events import SendRequest
-from gossipchat.chat.team.person import PersonId
 from gossipchat.cluster.log.batch import Batch
 from gossipchat.cluster.log.feed import Author
 from tests.unit.chat.storage.builders import (

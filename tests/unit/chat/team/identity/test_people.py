@@ -16,18 +16,12 @@ from gossipchat.base.errors import (
     RefusedError,
     UnknownPersonError,
 )
-from gossipchat.base.types import AuthorKey, EntryId
+from gossipchat.base.types import AuthorKey, EntryId, PersonId
 from gossipchat.chat.team.identity.local_names import MAX_LOCAL_PEOPLE, MAX_RESTORATIONS
 from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.team.identity.person_records import MAX_REMOTE_PEOPLE
 from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    PersonId,
-    PersonKind,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind, person_id
 
 BOT = PersonKind.BOT
 CYRILLIC_BERT = "b\N{CYRILLIC SMALL LETTER IE}rt"

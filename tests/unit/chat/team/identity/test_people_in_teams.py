@@ -6,17 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import ChangedKeyError, RefusedError
-from gossipchat.base.types import EntryId
+from gossipchat.base.types import EntryId, PersonId
 from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.team.identity.statements import NameStatement, PersonRecord
-from gossipchat.chat.team.person import (
-    OWNER,
-    AccountId,
-    PersonId,
-    PersonKind,
-    Role,
-    person_id,
-)
+from gossipchat.chat.team.person import OWNER, AccountId, PersonKind, Role, person_id
 from gossipchat.chat.team.roster.changes import sign_grant
 from gossipchat.chat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder

@@ -6,8 +6,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster.changes import statements_to_review
 from gossipchat.chat.team.roster.evaluation import (
     MAX_LARGE_STATEMENTS,

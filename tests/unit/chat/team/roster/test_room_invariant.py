@@ -12,8 +12,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import AuthorKey
-from gossipchat.chat.team.person import PersonId
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.roster import evaluation
 from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
 from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate

@@ -5,9 +5,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import AuthorKey, PersonId
 from gossipchat.chat.team.encryption_keys import SignedEncryptionKey
-from gossipchat.chat.team.person import PersonId
 from gossipchat.chat.team.roster import statements as limits
 from gossipchat.chat.team.roster.changes import CutoffsTooLargeError, sign_grant
 from gossipchat.chat.team.roster.edits import RosterEdit, RosterEditor

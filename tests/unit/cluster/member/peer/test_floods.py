@@ -31,6 +31,7 @@ from gossipchat.base.types import (
     EntryId,
     FeedId,
     NodeName,
+    PersonId,
     Reference,
 )
 from gossipchat.chat.model import bodies
@@ -51,7 +52,7 @@ from gossipchat.chat.storage.private_rooms.room_keys import NewBatch, RoomKeyTab
 from gossipchat.chat.storage.private_rooms.room_records import RoomRecords, write_record
 from gossipchat.chat.storage.schema import SCHEMA
 from gossipchat.chat.team.identity.statements import NameStatement
-from gossipchat.chat.team.person import AccountId, PersonId, PersonKind
+from gossipchat.chat.team.person import AccountId, PersonKind
 from gossipchat.chat.team.roster.statements import TeamRank
 from gossipchat.cluster.effects import (
     HandlingFailed,
