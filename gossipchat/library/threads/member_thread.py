@@ -8,11 +8,10 @@ miss its probes.
 import os
 import time
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from functools import partial
 from threading import Event, RLock, Thread, current_thread, local
 from threading import enumerate as all_threads
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
@@ -25,8 +24,6 @@ from gossipchat.library.threads.futures import LockFreeFuture
 from gossipchat.library.threads.private_reactor import PrivateReactor
 
 log = Logger()
-
-T = TypeVar("T")
 
 PAUSE_TIMEOUT = 2.0
 """Maximum seconds that a fork waits for a member's thread to finish its turn."""
@@ -159,25 +156,6 @@ class MemberThread:
         finally:
             self._submitting.is_active = was_submitting
         return future
-
-    def to_deferred(self, future: Future[T]) -> Deferred[T | None]:
-        """
-        Wrap a future in a Deferred that fires on the member's thread.
-
-        The Deferred fires with None if the future is canceled.
-        """
-        result: Deferred[T | None] = Deferred()
-
-        def copy_result() -> None:
-            if future.cancelled():
-                result.callback(None)
-            elif (error := future.exception()) is not None:
-                result.errback(error)
-            else:
-                result.callback(future.result())
-
-        future.add_done_callback(lambda _: self._call_on_thread(copy_result))
-        return result
 
     def _dispatch(self, call: Callable[[], None]) -> None:
         with self._lock:
