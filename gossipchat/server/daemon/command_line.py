@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.python import usage
 
@@ -39,10 +39,6 @@ from gossipchat.server.daemon.build_settings import (
     as_list,
     build_settings,
 )
-
-if TYPE_CHECKING:
-    pass
-
 
 NODE_HELP = """\
 Run a gossipchat node in the foreground. Press Ctrl-C to stop it.

@@ -12,9 +12,10 @@ Nothing here checks who may read a file. Frontends use ``PersonFiles``, which do
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Executor
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import (
@@ -65,9 +66,6 @@ from gossipchat.cluster.member.async_utils import (
 )
 from gossipchat.cluster.member.net.reactor import INodeReactor
 from gossipchat.cluster.member.running import RunningMember
-
-if TYPE_CHECKING:
-    from concurrent.futures import Executor
 
 log = Logger()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -21,6 +21,7 @@ from gossipchat.chat.model.presence_types import (
     SessionState,
 )
 from gossipchat.chat.node.services.people.server_names import server_names
+from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.team.identity.statements import (
     AnnouncedWebhook,
     PersistPeople,
@@ -35,9 +36,6 @@ from gossipchat.chat.team.person import (
     ServerChanged,
 )
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
-
-if TYPE_CHECKING:
-    from gossipchat.chat.protocol.machine import Chat
 
 Watchable = TypeVar("Watchable", PersonChanged, ServerChanged, Presence)
 

@@ -13,7 +13,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -34,13 +34,11 @@ from gossipchat.chat.protocol.core.shared_items import (
     ReadPage,
     SharedItem,
 )
+from gossipchat.chat.protocol.machine import Chat
 from gossipchat.chat.storage.messages.reader import Reader
 from gossipchat.chat.storage.reading.read_sets import set_devices, unshared_pages
 from gossipchat.chat.warnings import KEYS_AWAITED, REMOVAL_UNDONE
 from gossipchat.cluster.member.async_utils import CoalescedCall, deferred
-
-if TYPE_CHECKING:
-    from gossipchat.chat.protocol.machine import Chat
 
 SHARE_DELAY = 0.3
 """Seconds for which local changes are collected before they are shared."""
