@@ -155,7 +155,7 @@ class SimulatedFiles:
                 for number, block in effect.blocks:
                     offset, length = file.locate(number)
                     self.contents[file][offset : offset + length] = block
-                return events.BlocksWritten(file, len(effect.blocks))
+                return events.BlocksWritten(file)
             case events.FinishDownload() if file in self.contents:
                 self.complete[file] = effect.is_replica or file.uploader == self.key
                 return events.DownloadFinished(file)

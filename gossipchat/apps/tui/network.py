@@ -76,7 +76,6 @@ class NetworkSummary:
 
     Attributes:
         devices: The devices, including servers and those that are offline.
-        partitioned: The same as the argument.
     """
 
     def __init__(
@@ -88,7 +87,6 @@ class NetworkSummary:
         is_team: bool,
         partitioned: Container[str] = (),
     ) -> None:
-        self.partitioned = partitioned
         roster = _roster_devices(people, servers)
         self._by_id = _match_members(roster, members, partitioned, is_team=is_team)
         self.devices = list(self._by_id.values())

@@ -114,7 +114,6 @@ class BlocksWritten(Struct, frozen=True):
     """The blocks of one ``WriteBlocks`` effect have been written."""
 
     file: FileRef
-    count: int
 
 
 class FinishDownload(Struct, frozen=True):

@@ -19,9 +19,6 @@ class MemberView(Protocol):
     def local(self) -> AuthorKey:
         """This node's key."""
 
-    def is_member(self, key: AuthorKey) -> bool:
-        """Return whether a node is in the member list and, in a team, on the roster."""
-
     def is_live(self, key: AuthorKey) -> bool:
         """Return whether a member is alive or suspect."""
 

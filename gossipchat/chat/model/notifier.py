@@ -65,7 +65,6 @@ MAX_LINE_CHARACTERS = 200
 class UnreadMessage(Struct, frozen=True, kw_only=True):
     """What a notification needs to know about an unread message."""
 
-    n: int
     position: SortPosition
     nick: str
     excerpt: str

@@ -49,7 +49,6 @@ from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.core.diagnosis import OVERLOAD_PERIOD
 from gossipchat.cluster.membership.identity import STORAGE_TAG
 from gossipchat.cluster.membership.member_list import MembersChanged
-from gossipchat.cluster.wire.keyring import KeyRing
 
 JOIN_POLL_INTERVAL = 0.02
 """Seconds between checks of whether the outcome of a join is known."""
@@ -69,7 +68,6 @@ class ObservedMember(Protocol):
 
     settings: MemberSettings
     transport: Transport
-    keyring: KeyRing | None
     peer: Peer
     team_device: TeamMembership | None
     driver: Driver

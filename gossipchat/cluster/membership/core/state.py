@@ -177,7 +177,6 @@ class ProbeRound(Check, kw_only=True):
     seq_no: int = 0
     has_target_acked: bool = False
     """Whether the target's own ack to any of the pings has arrived over UDP."""
-    indirect_pings_sent: bool = False
     is_extended: bool = False
     """Whether the indirect pings were repeated because this node stalled."""
     nacks_expected: int = 0

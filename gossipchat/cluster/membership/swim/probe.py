@@ -217,7 +217,6 @@ def _send_indirect_pings(
     """Ping the target through helpers and over TCP, because its direct ack is late."""
     if not is_running(state, probe):
         return []
-    probe.indirect_pings_sent = True
     probe.nacks_expected = 0
     probe.nacks_received = 0
     config = state.config

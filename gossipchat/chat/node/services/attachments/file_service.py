@@ -529,7 +529,7 @@ class FileService:
 
     def _write_blocks(self, effect: events.WriteBlocks, disk: FileStorage) -> None:
         disk.write_blocks(effect.file, effect.blocks)
-        written = events.BlocksWritten(effect.file, count=len(effect.blocks))
+        written = events.BlocksWritten(effect.file)
         self._driver.feed_from_thread(written)
 
     @deferred

@@ -228,7 +228,6 @@ class PersonNotifications:
         if isinstance(message.body, Addition | Invitation):
             verb = "Added" if isinstance(message.body, Addition) else "Invited"
             return notifier.UnreadMessage(
-                n=message.n,
                 position=message.position,
                 nick=sender.nick,
                 excerpt=f"{verb} you to the room",
@@ -240,7 +239,6 @@ class PersonNotifications:
             lambda person: self._people.get(person).nick
         )
         return notifier.UnreadMessage(
-            n=message.n,
             position=message.position,
             nick=sender.nick,
             excerpt=f"(Delayed) {excerpt}" if message.waited_ms else excerpt,
