@@ -18,7 +18,10 @@ Read these first. They follow a message from its author to its readers:
 
 1. ``model/bodies.py``: what a message is.
 2. ``node/services/messaging/sending.py``: what happens when a person sends one.
-3. ``protocol/delivery/outgoing.py``: how it is added to the log and signed.
+3. ``protocol/delivery/outgoing.py``: how that ``SendRequest`` is signed and logged.
 4. ``storage/writing/transactions.py``: when it is durable, and may be replicated.
 5. ``protocol/delivery/incoming.py``: how each of the other nodes decodes it.
+
+Between the last two, ``cluster/replication/push.py`` carries it across the network.
+After them, ``server/api/message_streams.py`` shows it.
 """
