@@ -141,6 +141,10 @@ class FakeMember(InlineMember):
         self.status_watch = ImmediateStatusWatch(self)
         self.joining = cast(Any, FakeJoining(self.joining.seeds))
 
+    @property
+    def address(self) -> Address:
+        return self.members.by_name[self.name].address
+
     def leave(self, would_lose_writes: object = None) -> Deferred[None]:
         self._node.has_left = True
         return succeed(None)
@@ -157,6 +161,13 @@ class FakeMembers(KnownMembers):
 
     def all(self) -> list[Member]:
         return [self.by_name[name] for name in sorted(self.by_name)]
+
+    @property
+    def local_tags(self) -> dict[str, str]:
+        return self.by_name[self._member.name].tags
+
+    def stats(self) -> dict[str, int]:
+        return {"members": len(self.by_name)}
 
     def lost_peers(self) -> dict[AuthorKey, Member]:
         live = {self._member.key, *(each.key for each in self.live_peers())}

@@ -35,7 +35,7 @@ def describe_node(member: RunningMember) -> dict[str, Any]:
         },
         "serf": {
             "encrypted": member.keyring is not None,
-            **member.peer.membership.stats(),
+            **member.members.stats(),
         },
         "tags": member.members.local_tags,
     }

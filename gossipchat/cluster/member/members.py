@@ -85,6 +85,10 @@ class KnownMembers:
             if each.key not in (None, self._owner.key):
                 yield each.as_member()
 
+    def stats(self) -> dict[str, int]:
+        """Return the counts and clocks that ``serf info`` shows."""
+        return self._membership.stats()
+
     def lost_peers(self) -> dict[AuthorKey, Member]:
         """
         Return the other gossipchat nodes that are dead or have left.

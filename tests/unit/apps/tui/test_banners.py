@@ -172,8 +172,9 @@ def node_with_server(team: TeamBuilder, name: str) -> FakeNode:
         warnings=(),
         is_local=False,
     )
-    node.servers = SimpleNamespace(all=lambda: [hub])
+    node.servers = SimpleNamespace(all=lambda: [hub], names=lambda: {hub.key: hub.name})
     node.peer.machines[TEAM] = SimpleNamespace(roster=team.roster)
+    node.member.team_device = SimpleNamespace(roster=team.roster)
     node.team_admin = SimpleNamespace(
         roster=team.roster,
         stored_recovery_key=lambda: None,
