@@ -245,9 +245,11 @@ def test_signal_during_startup_kills_an_agent_but_reloads_or_cleanly_stops_a_nod
     assert ("gossipchat up" in log.read_text()) == (number is signal.SIGHUP)
 
 
-@pytest.mark.parametrize(("name", "node_status"), [("SIGHUP", 0), ("SIGTERM", 143)])
+@pytest.mark.parametrize(
+    ("name", "statuses"), [("SIGHUP", {0}), ("SIGTERM", {130, 143})]
+)
 def test_second_signal_aborts_a_graceful_leave_unless_it_is_a_sighup_to_a_node(
-    lab: Lab, name: str, node_status: int
+    lab: Lab, name: str, statuses: set[int]
 ) -> None:
     agent = SerfAgent(lab, "agent")
     node = lab.start("node", "--no-chat", seeds=[agent])
@@ -255,6 +257,7 @@ def test_second_signal_aborts_a_graceful_leave_unless_it_is_a_sighup_to_a_node(
     wait_until_converged(agent, node, other)
 
     # A node leaves too quickly to be interrupted, so it gets both signals together.
+    # Two of its threads can each take one, so either signal can count as the second.
     node.freeze()
     node.signal(signal.SIGINT)
     node.signal(signal.Signals[name])
@@ -264,7 +267,7 @@ def test_second_signal_aborts_a_graceful_leave_unless_it_is_a_sighup_to_a_node(
     agent.signal(signal.Signals[name])
 
     assert agent.wait_for_exit() == 1
-    assert node.wait_for_exit() == node_status
+    assert node.wait_for_exit() in statuses
 
 
 @NODE_COMMANDS
