@@ -21,7 +21,8 @@ import pytest
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.processes import command_line_of
 
-pytestmark = pytest.mark.full
+# One worker builds and installs the wheel for all of the tests that need it.
+pytestmark = [pytest.mark.full, pytest.mark.xdist_group("installation")]
 
 PROJECT_ROOT = Path(__file__).parents[2]
 WHEEL_DIR = Path(sys.prefix) / "wheels"
@@ -106,8 +107,18 @@ def sandbox(tmp_path: Path) -> Sandbox:
     return Sandbox(tmp_path)
 
 
-def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> None:
-    wheel = sandbox.build("wheel")
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Sandbox:
+    """A sandbox in which the wheel has been built and installed."""
+    sandbox = Sandbox(tmp_path_factory.mktemp("installed"))
+    sandbox.install(sandbox.build("wheel"))
+    return sandbox
+
+
+def test_wheel_contains_the_expected_files_and_installs(installed: Sandbox) -> None:
+    (wheel,) = (installed.home / "dist").iterdir()
+    source_dir = installed.source_dir
+    files = (path for path in (source_dir / "gossipchat").rglob("*") if path.is_file())
 
     with zipfile.ZipFile(wheel) as archive:
         paths = archive.namelist()
@@ -117,30 +128,29 @@ def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> Non
     assert "twisted/plugins/gossipchat_plugin.py" in paths
     assert "gossipchat/py.typed" in paths
     assert "gossipchat/server/web/static/index.html" in paths
+    assert {path.relative_to(source_dir).as_posix() for path in files} <= set(paths)
     assert "twisted/__init__.py" not in paths, "this would overwrite Twisted's own file"
     roots = {path.partition("/")[0] for path in paths}
     assert roots == {"gossipchat", "twisted", metadata_path.partition("/")[0]}
     assert metadata["Description-Content-Type"] == "text/markdown"
 
-    sandbox.install(wheel)
-    sandbox.assert_commands_work()
+    installed.assert_commands_work()
 
 
 def test_installed_nodes_with_a_shared_key_discover_each_other_and_chat(
-    wired: NamespaceLab, sandbox: Sandbox
+    wired: NamespaceLab, installed: Sandbox
 ) -> None:
     """
     The hosts have no seeds and no default route. Only Anna and Ben form a cluster,
     because Eve has a different key and Dora has turned discovery off.
     """
-    sandbox.install(sandbox.build("wheel"))
-    use_sandbox = ("env", f"PATH={sandbox.venv_dir / 'bin'}")
+    use_sandbox = ("env", f"PATH={installed.venv_dir / 'bin'}")
     wired.command_prefixes = dict.fromkeys(("anna", "ben", "dora", "eve"), use_sandbox)
     eve = wired.start_with_key("eve", key=b"e" * 32)
     dora = wired.start_with_key("dora", "--discover", "no")
     anna = wired.start_with_key("anna")
     ben = wired.start_with_key("ben")
-    assert str(sandbox.venv_dir) in command_line_of(anna.pid)
+    assert str(installed.venv_dir) in command_line_of(anna.pid)
 
     anna.say("anybody?")
     wired.wait_for(lambda: ben.texts() == ["anybody?"], "ben receives anna's message")
@@ -187,7 +197,7 @@ def test_install_from_source_tree_provides_working_commands(sandbox: Sandbox) ->
 
 
 def test_type_checkers_accept_correct_programs_and_reject_mistakes(
-    sandbox: Sandbox,
+    installed: Sandbox,
 ) -> None:
     """
     Each line of ``mistakes.py`` has a comment that suppresses its error. Both checkers
@@ -196,15 +206,14 @@ def test_type_checkers_accept_correct_programs_and_reject_mistakes(
     node = shutil.which("node")
     if node is None or not PYRIGHT.exists() or find_spec("mypy") is None:
         pytest.skip("mypy or pyright is not installed; run `make test-full` with npm")
-    sandbox.install(sandbox.build("wheel"))
-    python = sandbox.venv_dir / "bin" / "python"
-    programs = shutil.copytree(TYPED_PROGRAMS, sandbox.home / "programs")
+    python = installed.venv_dir / "bin" / "python"
+    programs = shutil.copytree(TYPED_PROGRAMS, installed.home / "programs")
     settings = {
         "typeCheckingMode": "strict",
         "reportUnnecessaryTypeIgnoreComment": True,
     }
     (programs / "pyrightconfig.json").write_text(json.dumps(settings), encoding="ascii")
 
-    sandbox.run(node, PYRIGHT, "--warnings", "--pythonpath", python, "-p", programs)
+    installed.run(node, PYRIGHT, "--warnings", "--pythonpath", python, "-p", programs)
     mypy = (sys.executable, "-m", "mypy", "--strict")
-    sandbox.run(*mypy, "--python-executable", python, programs)
+    installed.run(*mypy, "--python-executable", python, programs)
