@@ -24,11 +24,11 @@ test: .venv/compiled
 	@$(PYTEST) -m main_suite $(PYTEST_ARGS)
 
 # Run the slower tests, and the property tests with more examples. At any time, most of the
-# workers are waiting for real processes.
+# workers are waiting for real processes. EXCEPT lists markers to leave out.
 test-full: WORKERS = $(shell expr 2 \* $(CPUS))
-test-full: .venv/fully-tested optional-web-tools
-	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not main_suite)" \
-		$(PYTEST_ARGS)
+test-full: FULL_TESTS = not (soak or exclusive or imitation) and (hypothesis or not main_suite)
+test-full: .venv/fully-compiled optional-web-tools
+	@$(PYTEST) -m "$(FULL_TESTS)$(EXCEPT:%= and not %)" $(PYTEST_ARGS)
 
 # Check style, types and layers. This needs Node.js 18 or newer and npm.
 lint: lint-web lint-python

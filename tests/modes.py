@@ -25,6 +25,8 @@ class InChildProcesses:
     """Repeats a trial test case, which cannot be parametrized, in that mode."""
 
     pytestmark = [*_NEEDS_CHILDREN, pytest.mark.usefixtures("child_processes")]  # noqa: RUF012
+    # Without the fixture, trial would only repeat the tests on a thread.
+    skip = None if "PYTEST_VERSION" in os.environ else "pytest runs the child processes"
 
 
 @pytest.fixture
