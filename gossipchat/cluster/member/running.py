@@ -118,7 +118,7 @@ class RunningMember:
         queries: Sends and receives user events and queries.
         requests: Sends and serves requests.
         cluster_keys: Lists and rotates the encryption keys of all members.
-        health: Reports the status, the configuration and the metrics.
+        health: Reports the status and the metrics.
         status_watch: Calls watchers when the status changes.
         resources: The background jobs, and what ``close`` releases.
         files: Reads and writes the small files of the data directory.
