@@ -13,7 +13,7 @@ from socket import create_server
 
 import pytest
 
-from testbed.lab import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess, child_pids
 from tests.e2e.usage.examples import EXAMPLES
 
 pytestmark = [
@@ -97,10 +97,15 @@ class Fleet:
         return set(re.findall(r"server (\S+);", self._upstream.read_text()))
 
     def wait_for_list(self, *applications: Application) -> None:
-        """Wait until exactly these are listed, and nginx has served from each."""
+        """Wait until exactly these are listed, and nginx serves only from them."""
         expected = {each.address for each in applications}
         self.lab.wait_for(lambda: self.listed() == expected, f"the list is {expected}")
         self.lab.wait_for(lambda: {self._get() for _ in range(12)} == expected)
+        # For 0.1 s after a reload, the previous worker still accepts connections, and
+        # serves them from the previous list.
+        self.lab.wait_for(
+            lambda: len(child_pids(self._nginx_pid)) == 1, "nginx has one worker"
+        )
 
     @contextmanager
     def steady_requests(self) -> Iterator[None]:
@@ -149,6 +154,7 @@ class Fleet:
         command = ("nginx", "-p", str(home), "-c", "nginx.conf", "-e", "nginx.errors")
         with open(home / "nginx.log", "wb") as output:
             nginx = self.lab.spawn(*command, output=output)
+        self._nginx_pid = nginx.pid
         # Unlike the lab's SIGKILL, this also ends the worker process.
         stack.callback(nginx.wait)
         stack.callback(nginx.terminate)
