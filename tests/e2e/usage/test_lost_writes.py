@@ -9,6 +9,7 @@ import pytest
 
 from testbed.lab import Lab
 from testbed.lab.lab_process import Program
+from tests.e2e.usage.signals import SIGNAL_MAIN_THREAD
 from tests.modes import both_modes
 
 pytestmark = pytest.mark.processes
@@ -254,11 +255,11 @@ cluster = write(grace=600)
 def interrupt():
     while cluster.members()[0].status is not Status.LEFT:
         cluster.status()
-    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    signal_main_thread(signal.SIGINT)
 
 threading.Thread(target=interrupt, daemon=True).start()
 """
-    status, output = run(lab, down, source)
+    status, output = run(lab, down, SIGNAL_MAIN_THREAD + source)
 
     assert status != 0
     assert NOTICE in output

@@ -11,6 +11,7 @@ import pytest
 from gossipchat import Cluster, Status
 from testbed.lab import Lab
 from testbed.lab.lab_process import Program
+from tests.e2e.usage.signals import SIGNAL_MAIN_THREAD
 from tests.modes import both_modes
 
 pytestmark = pytest.mark.processes
@@ -56,8 +57,7 @@ def consume():
 EXITING_WORKER = """
 def terminate():
     threading.main_thread().join()
-    signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
-    threading.Event().wait()
+    signal_main_thread(signal.SIGTERM)
 
 def work():
     options.update(name="worker")
@@ -343,7 +343,8 @@ def test_worker_that_is_terminated_during_its_exit_still_leaves(lab: Lab) -> Non
     """That is how a ``with Pool()`` block ends."""
     with Cluster(name="seed") as seed:
         store = seed.kv()
-        command = (sys.executable, "-c", PRELUDE + EXITING_WORKER, str(seed.address))
+        source = PRELUDE + SIGNAL_MAIN_THREAD + EXITING_WORKER
+        command = (sys.executable, "-c", source, str(seed.address))
         Program(lab, "pool", command).launch()
 
         def has_left() -> bool:
