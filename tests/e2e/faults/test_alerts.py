@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import Deferred
 
+from gossipchat.base.warnings import SEVERITIES
 from gossipchat.server.frontend_addresses import FrontendAddresses
 from gossipchat.server.metrics import MetricsFrontend
 from testbed.lab import Lab, NodeProcess, pause
@@ -102,13 +103,18 @@ class Recording:
         self.expect(template.format(f"max_over_time({FIRING}[1d])"), self._fired)
 
     def expect_recovery(self, minutes: int) -> None:
-        """Wait until all nodes are healthy, and expect no alerts `minutes` later."""
-        self._lab.wait_for_each(
-            self._nodes,
-            lambda node: node.status()["healthy"],
-            "all nodes are healthy",
-            90,
-        )
+        """
+        Wait until no node has a warning that the rules follow, and expect no alerts
+        `minutes` later.
+
+        Being healthy is not enough. A flooded node is `overloaded` for 15 real seconds,
+        which is longer than the 15 recorded minutes that fire an alert.
+        """
+
+        def has_recovered(node: NodeProcess) -> bool:
+            return all(SEVERITIES[code] == "info" for code in node.warning_codes())
+
+        self._lab.wait_for_each(self._nodes, has_recovered, "all nodes recover", 90)
         self._lab.wait_for_all_alive(self._nodes)
         self.record(minutes)
         self.expect_alerts()
