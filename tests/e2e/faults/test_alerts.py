@@ -235,7 +235,7 @@ def test_flood_alert_fires_for_sustained_garbage_but_not_for_heavy_chat(
 
 
 @fast_and_real_time
-def test_full_disk_fires_alerts_only_for_the_affected_node(
+def test_full_disk_fires_alerts_and_only_that_node_fails_the_readiness_probe(
     lab: Lab, minute: float
 ) -> None:
     with small_disk(lab.home / "bert", "8m"):
@@ -252,10 +252,13 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
         lab.wait_for(
             lambda: metric(bert, "entries_missing"), "bert reports missing entries", 90
         )
+        lab.wait_for(
+            lambda: "member_cannot_store" in anna.warning_codes(), "anna is warned"
+        )
         recording.record(3)
-        recording.expect_alerts(Unhealthy=[bert])
+        recording.expect_alerts(Unhealthy=nodes)
         recording.record(11)
-        recording.expect_alerts(Unhealthy=[bert], EntriesMissing=[bert])
+        recording.expect_alerts(Unhealthy=nodes, EntriesMissing=[bert])
         assert [http_request(node, "/readyz")[0] for node in nodes] == [200, 503]
         assert http_request(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
