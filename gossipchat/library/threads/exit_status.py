@@ -32,8 +32,9 @@ MESSAGE = (
 UNWIND_TIMEOUT = 1.0
 """Seconds that the exit waits to learn whether a daemon thread catches its error."""
 
-FINALIZE_TIMEOUT = 5
-"""Seconds for a fork to finish the exit. A C library may wait for a thread it lacks."""
+FINALIZE_TIMEOUT = 60
+"""Seconds for a fork to finish the exit. A C library may wait for a thread it lacks. A
+fork that is only slow must not be cut off: it takes seconds to free a large heap."""
 
 
 class Writer(Protocol):

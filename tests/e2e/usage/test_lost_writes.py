@@ -17,7 +17,7 @@ pytestmark = pytest.mark.processes
 NOTICE = "this program has failed"
 
 PRELUDE = """
-import asyncio, atexit, multiprocessing, os, signal, sys, threading
+import asyncio, atexit, multiprocessing, os, signal, sys, threading, time
 atexit.register(print, "the first exit handler has run")
 from gossipchat import *
 
@@ -130,6 +130,16 @@ finally:
     cluster.leave()
 """
 
+FINALIZER = """
+class Cleanup:
+    def __del__(self, sleep=time.sleep, write=os.write):
+        sleep({seconds})
+        write(1, b"cleaned up")
+
+cleanup = Cleanup()
+write()
+"""
+
 DRAINING = """
 signal.signal(signal.SIGTERM, lambda number, frame: None)
 leave_on_sigterm()
@@ -216,6 +226,25 @@ def test_failure_keeps_the_programs_status_exit_handlers_and_buffers(
     assert output.startswith("buffered\nthe first exit handler has run\n")
     assert output.count("buffered") == 1
     assert report.read_text() == "unflushed"
+
+
+def test_failure_waits_for_a_slow_exit(lab: Lab, down: str) -> None:
+    """Freeing a large heap takes this long, and open files may be flushed after it."""
+    status, output = run(lab, down, FINALIZER.format(seconds=6))
+
+    assert status == 1
+    assert "cleaned up" in output
+
+
+def test_failure_ends_an_exit_that_hangs(lab: Lab, down: str) -> None:
+    source = """
+from gossipchat.library.threads import exit_status
+exit_status.FINALIZE_TIMEOUT = 1
+"""
+    status, output = run(lab, down, source + FINALIZER.format(seconds=600))
+
+    assert status == 128 + signal.SIGALRM
+    assert NOTICE in output
 
 
 @pytest.mark.parametrize(
