@@ -20,13 +20,16 @@ from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.key_value_store import BaseStore
-from gossipchat.library.keys.followed_keys import Key
-from gossipchat.library.keys.ownership import OwnershipChange
+from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, IncomingQuery, Response
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
 from gossipchat.library.runners import LoopRunner
-from gossipchat.library.subscriptions import AsyncSubscription, PagedSource
+from gossipchat.library.subscriptions import (
+    AsyncSubscription,
+    PagedSource,
+    ReadObserver,
+)
 from gossipchat.library.threaded_cluster import ThreadedCluster
 from gossipchat.library.threads.futures import (
     LockFreeFuture,
@@ -76,7 +79,7 @@ class AsyncCluster(ThreadedCluster):
             # Python is discarding a coroutine whose loop has stopped, as after Ctrl-C.
             self._thread.request_leave()
         else:
-            await self._wait_for(self._submit(self._lifecycle.leave))
+            await self._wait_for(self._leave(is_blocking=False))
             self._lifecycle.raise_loss(error)
 
     async def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
@@ -97,7 +100,7 @@ class AsyncCluster(ThreadedCluster):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
         """
-        await self._wait_for(self._submit(self._lifecycle.leave))
+        await self._wait_for(self._leave(is_blocking=False))
         self._lifecycle.raise_loss()
 
     async def abort(self) -> None:
@@ -127,8 +130,20 @@ class AsyncCluster(ThreadedCluster):
         min_members: int = 1,
     ) -> AsyncSubscription[OwnershipChange[Key]]:
         """Return an iterator over the keys that this member gains and loses."""
-        watch = self._watch_ownership("ownership", keys, tags, min_members)
-        return self._iterate(watch)
+        watch = self._watch_ownership(keys, tags, min_members)
+        return self._iterate(watch, observer=watch)
+
+    @public_api
+    def subscribe_ownership(
+        self,
+        callback: Callable[[OwnershipChange[Key]], Awaitable[object] | None],
+        keys: Iterable[Key],
+        tags: Mapping[str, str] | None = None,
+        *,
+        min_members: int = 1,
+    ) -> Unsubscribe:
+        """Call a function with each change of ownership. It may return an awaitable."""
+        return self._subscribe_ownership(callback, keys, tags, min_members)
 
     async def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
@@ -342,12 +357,32 @@ class AsyncCluster(ThreadedCluster):
         )
         return future
 
-    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> AsyncSubscription[T]:
+    def _await(
+        self,
+        awaitable: Awaitable[object],
+        on_end: Callable[[BaseException | None], None],
+    ) -> None:
+        def end(task: asyncio.Future[object]) -> None:
+            self._callback_tasks.remove(task)
+            on_end(None if task.cancelled() else task.exception())
+
+        task = asyncio.ensure_future(awaitable)
+        self._callback_tasks.add(task)  # The loop does not keep a task alive.
+        task.add_done_callback(end)
+
+    def _set_up(self) -> None:
+        super()._set_up()
+        self._callback_tasks: set[asyncio.Future[object]] = set()
+
+    def _iterate(
+        self, source: Watchers[T] | PagedSource[T], observer: ReadObserver | None = None
+    ) -> AsyncSubscription[T]:
         return AsyncSubscription(
             partial(self._follow_until_sigterm, source),
             self._lifecycle.stop_notice,
             self._requester(source),
             self._check_process,
+            observer,
         )
 
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Literal, ParamSpec, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.errors import UsageError
 from gossipchat.base.status import NodeStatus
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import Change, UserEvent
@@ -19,13 +20,12 @@ from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.key_value_store import BaseStore
-from gossipchat.library.keys.followed_keys import Key
-from gossipchat.library.keys.ownership import OwnershipChange
+from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import IncomingQuery, Response
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
 from gossipchat.library.runners import ThreadRunner
-from gossipchat.library.subscriptions import PagedSource, Subscription
+from gossipchat.library.subscriptions import PagedSource, ReadObserver, Subscription
 from gossipchat.library.threaded_cluster import ThreadedCluster
 from gossipchat.library.threads.futures import LockFreeFuture, wait_for_result
 from gossipchat.library.threads.member_thread import check_may_block
@@ -71,7 +71,7 @@ class Cluster(ThreadedCluster):
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
         # A forked child that unwinds through the block has no member to shut down.
         if not self._thread.is_inherited:
-            self._wait_for(self._submit(self._lifecycle.leave))
+            self._wait_for(self._leave(is_blocking=True))
             self._lifecycle.raise_loss(error)
 
     def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
@@ -122,9 +122,11 @@ class Cluster(ThreadedCluster):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
 
-        The others take over this member's keys at once. Within its ``grace``, it then
-        waits for its running requests, and for the others to store its broadcasts and
-        writes. Call ``flush`` first, here or on the key-value store, to wait longer.
+        The member owns nothing from now on. Within its ``grace``, it waits for its
+        running requests, hands over the keys that it follows, and waits for the others
+        to store its broadcasts and writes. Call ``flush`` first, here or on the
+        key-value store, to wait longer. It does not wait for an ``ownership`` iterator
+        that nothing is reading, or that the caller has read last.
 
         The shutdown takes up to two seconds more. It continues if the caller is
         canceled, and calling this again waits for the same shutdown.
@@ -135,7 +137,7 @@ class Cluster(ThreadedCluster):
                 draining. The normal end of a ``with`` block raises this too. Unless the
                 program catches this error, it cannot end with status 0.
         """
-        self._wait_for(self._submit(self._lifecycle.leave))
+        self._wait_for(self._leave(is_blocking=True))
         self._lifecycle.raise_loss()
 
     def abort(self) -> None:
@@ -172,10 +174,16 @@ class Cluster(ThreadedCluster):
         """
         Return an iterator over the keys that this member gains and loses.
 
-        The first item gains the keys that it ``owns`` now, even if there are none. A
+        Keys are handed over in order: a key's running requests end, the old owner
+        finishes with its loss, the new owner gets that member's writes to the store and
+        finishes with the gain, and only then do the key's requests go on. The program
+        has finished with an item when it asks for the next, so keep reading the
+        iterator, or stop it. ``grace`` bounds each wait.
+
+        The first item gains the keys that the member owns, even if there are none. A
         slow reader gets merged changes, in which a key that was away is still lost, and
-        then gained. So is every key after others have declared this member dead. A
-        member that drains or stops loses all its keys before the iterator ends.
+        then gained. A member that drains or stops loses all its keys before the
+        iterator ends.
 
         This name is provisional.
 
@@ -185,8 +193,28 @@ class Cluster(ThreadedCluster):
             min_members: The member owns nothing while it sees fewer live candidates
                 than this, including itself.
         """
-        watch = self._watch_ownership("ownership", keys, tags, min_members)
-        return self._iterate(watch)
+        watch = self._watch_ownership(keys, tags, min_members)
+        return self._iterate(watch, observer=watch)
+
+    @public_api
+    def subscribe_ownership(
+        self,
+        callback: Callable[[OwnershipChange[Key]], None],
+        keys: Iterable[Key],
+        tags: Mapping[str, str] | None = None,
+        *,
+        min_members: int = 1,
+    ) -> Unsubscribe:
+        """
+        Call a function with each change that ``ownership`` would yield.
+
+        The program has finished with a change when the function has returned. Subscribe
+        before ``start``, so that no request arrives before its key has been gained.
+
+        Returns:
+            A function that cancels the subscription, and releases its keys at once.
+        """
+        return self._subscribe_ownership(callback, keys, tags, min_members)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
@@ -338,7 +366,8 @@ class Cluster(ThreadedCluster):
             name: The name under which the target has called ``answer``.
             payload: Up to 4 MiB, like the reply.
             member: The only member to ask. It excludes ``key`` and ``tags``.
-            key: What decides the target, such as the ID of a job.
+            key: What decides the target, such as the ID of a job, in up to 16 KiB. The
+                request starts only on the key's owner, and waits while the key moves.
             tags: If given, only members that have all of these tags are candidates.
             timeout: Seconds to wait for the reply, over all attempts.
             retry: Whether any candidate may run the handler, also twice at once. The
@@ -554,12 +583,22 @@ class Cluster(ThreadedCluster):
         )
         return wait_for_result(future)
 
-    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> Subscription[T]:
+    def _await(
+        self,
+        awaitable: Awaitable[object],
+        on_end: Callable[[BaseException | None], None],
+    ) -> None:
+        raise UsageError("the callback returned an awaitable: use AsyncCluster")
+
+    def _iterate(
+        self, source: Watchers[T] | PagedSource[T], observer: ReadObserver | None = None
+    ) -> Subscription[T]:
         return Subscription(
             partial(self._follow_until_sigterm, source),
             self._lifecycle.stop_notice,
             self._requester(source),
             self._check_process,
+            observer,
         )
 
 

@@ -13,6 +13,7 @@ from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
+from gossipchat.library.keys.local_keys import LocalKeys
 from gossipchat.library.keys.member_view import FollowingView
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.local_tasks import LocalTasks
@@ -49,6 +50,7 @@ class LocalMember:
         self.lifecycle = Lifecycle(settings, keys, self.log)
         self.view = FollowingView(self.lifecycle)
         self.tasks = LocalTasks(self.lifecycle)
+        self.keys = LocalKeys(self.lifecycle, call_soon)
         self.events: Watchers[UserEvent] = Watchers()
         self.operations = Operations(self.lifecycle, self.seeds, self.log)
         self.lifecycle.opened.add(self._observe)

@@ -16,6 +16,7 @@ from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
 from gossipchat.library.keys.member_view import ProgramView
+from gossipchat.library.keys.ownership import KeySource
 from gossipchat.library.operations import Operations
 from gossipchat.library.queries import TaskSource
 from gossipchat.library.stages import BaseLifecycle
@@ -47,6 +48,10 @@ class MemberAccess(Protocol):
     @property
     def tasks(self) -> TaskSource:
         """The requests and queries that have arrived."""
+
+    @property
+    def keys(self) -> KeySource:
+        """The handover of the keys that the program follows."""
 
     @property
     def operations(self) -> Operations:

@@ -25,6 +25,7 @@ from gossipchat.cluster.member.async_utils import Unsubscribe
 from gossipchat.cluster.membership.core.serf_state import MAX_INCOMING_QUERIES
 from gossipchat.cluster.requests.events import Task
 from gossipchat.cluster.requests.messages import RequestOutcome, encode_reason
+from gossipchat.library.keys.member_view import ProgramView
 from gossipchat.library.stages import BaseLifecycle
 
 log = Logger()
@@ -43,6 +44,8 @@ class IncomingQuery(Struct, frozen=True):
     """The name of the member that sent it."""
     deadline: float = inf
     """When the caller stops waiting, on the clock of ``time.monotonic``."""
+    key: bytes | None = None
+    """The request's key, which is encoded in UTF-8 if it was text."""
 
     @property
     def remaining(self) -> float:
@@ -98,7 +101,14 @@ class _Registration:
 class Job:
     """One call of a handler. A runner calls ``begin``, and then ``end`` or ``fail``."""
 
-    __slots__ = ("_is_ended", "_lifecycle", "_registration", "_source", "_task")
+    __slots__ = (
+        "_is_ended",
+        "_lifecycle",
+        "_registration",
+        "_source",
+        "_task",
+        "_view",
+    )
 
     def __init__(
         self,
@@ -106,8 +116,10 @@ class Job:
         registration: _Registration,
         source: TaskSource,
         lifecycle: BaseLifecycle[Any],
+        view: ProgramView,
     ) -> None:
         self._task = task
+        self._view = view
         self._registration = registration
         self._source = source
         self._lifecycle = lifecycle
@@ -136,10 +148,21 @@ class Job:
         elif self._lifecycle.is_draining and task.query is None:
             before_ending()
             self._report(RequestOutcome.LEAVING)
+        elif self._has_lost_key():
+            before_ending()
+            self._report(RequestOutcome.TURNED_BACK)
         else:
             deadline = time.monotonic() + remaining
-            return IncomingQuery(task.name, task.payload, task.source, deadline)
+            return IncomingQuery(
+                task.name, task.payload, task.source, deadline, task.key
+            )
         return None
+
+    def _has_lost_key(self) -> bool:
+        task = self._task
+        if task.key is None or task.owner_tags is None:
+            return False
+        return not self._view.owns(task.key, dict(task.owner_tags), min_members=1)
 
     def end(self, response: object) -> None:
         """Send what the handler has returned."""
@@ -193,8 +216,11 @@ current_job: ContextVar[Job | None] = ContextVar("current_job", default=None)
 class ProgramHandlers:
     """The program's handlers, by name. Any thread may call ``register``."""
 
-    def __init__(self, lifecycle: BaseLifecycle[Any], source: TaskSource) -> None:
+    def __init__(
+        self, lifecycle: BaseLifecycle[Any], view: ProgramView, source: TaskSource
+    ) -> None:
         self._lifecycle = lifecycle
+        self._view = view
         self._source = source
         self._handlers: dict[str, _Registration] = {}
         source.serve(self._run)
@@ -231,7 +257,7 @@ class ProgramHandlers:
                 task, RequestOutcome.REFUSED, reason, is_on_reactor=True
             )
         else:
-            job = Job(task, registration, self._source, self._lifecycle)
+            job = Job(task, registration, self._source, self._lifecycle, self._view)
             registration.runner.start(job)
 
 

@@ -11,6 +11,7 @@ from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.requests.events import Call, CallResult, selector
 from gossipchat.library.argument_checks import check_request, checked_tags
 from gossipchat.library.keys.hashing import encode_key
+from gossipchat.library.keys.readers import check_not_own_key
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.public_errors import public_error
 from gossipchat.library.queries import current_job
@@ -33,13 +34,13 @@ def make_call(
     token: Callable[[CallResult], object] | None = None,
 ) -> Call:
     """
-    Build a call on the caller's thread, or raise ``UsageError``.
+    Build a call on the caller's thread, or raise ``UsageError`` or ``RefusedError``.
 
     ``public_api`` would take longer than the rest of a request.
     """
     check_request(name, payload, member, timeout, retry)
     job = current_job.get()
-    return Call(
+    call = Call(
         token=token,
         name=name,
         payload=bytes(payload),
@@ -50,6 +51,9 @@ def make_call(
         retry=retry,
         callers=() if job is None else job.callers(lifecycle),
     )
+    if key is not None:
+        check_not_own_key(lifecycle, call)
+    return call
 
 
 @deferred

@@ -68,7 +68,7 @@ class ClusterService(MultiService):
             siblings_called = self.cluster._drain()
             await super().stopService()  # type: ignore[no-untyped-call]
             await siblings_called
-        await self.cluster._lifecycle.leave()
+        await self.cluster._leave()
 
     def _log_startup_failure(self, failure: Failure) -> None:
         log.critical(

@@ -101,6 +101,8 @@ class KeyValue:
         self._leases = Leases(self.table, run)
         self._unconfirmed = Unconfirmed(self.table)
         self._stuck_check = StuckCheck(self.table)
+        self._changed_at: dict[str, float] = {}
+        """When each row last changed in this run."""
         self._neighbors: dict[AuthorKey, KvNeighbor] = {}
         self._receipts_being_saved: list[tuple[KvNeighbor, RowsReceipt]] = []
         self._announced_report = self.loading.report
@@ -184,6 +186,14 @@ class KeyValue:
             return False
         return not self._unconfirmed.includes_up_to(order_key, with_owned=False)
 
+    def rows_to_pass_on(self, since: float) -> list[Row]:
+        """Return the rows that this run has written, or has received since a time."""
+        return [
+            row
+            for key, changed_at in self._changed_at.items()
+            if (row := self.table[key]).run == self._run or changed_at >= since
+        ]
+
     def stuck_since(self, now: float) -> dict[AuthorKey, float]:
         """Return the live members whose writes do not arrive, and since when."""
         stuck = self._stuck_check.stuck_since(now)
@@ -252,6 +262,7 @@ class KeyValue:
             self._discards.note_purged(row)
             self._saving.row_purged(row)
             self._unconfirmed.discard(row.key)
+            self._changed_at.pop(row.key, None)
             for neighbor in self._neighbors.values():
                 neighbor.outbox.forget(row.key)
 
@@ -374,7 +385,7 @@ class KeyValue:
         for row in writes.rows.values():
             # A neighbor's row may have arrived in the meantime, and may even win.
             replaced = self.table.get(row.key)
-            self.table.store(merge(replaced, row))
+            self._store(merge(replaced, row), moment.now)
             self._unconfirmed.add(row, replaced=replaced)
             self._stuck_check.note_write(row)
             self._leases.note_write(row)
@@ -384,6 +395,10 @@ class KeyValue:
         for request_id, had_value in writes.requests.items():
             effects.append(shared.RequestCompleted(request_id, had_value))
         return effects
+
+    def _store(self, row: Row, now: float) -> None:
+        self.table.store(row)
+        self._changed_at[row.key] = now
 
     def _hasten_writes(self) -> None:
         # The writes that are still being saved must not be collected either.
@@ -439,7 +454,7 @@ class KeyValue:
 
         runs = set()
         for row in frame.rows:
-            merged = self._merge(row)
+            merged = self._merge(row, moment.now)
             if merged is None:
                 continue
             runs.add(row.run)
@@ -458,7 +473,7 @@ class KeyValue:
             self._stuck_check.note_arrival(None if is_requested else runs, moment.now)
         return [Count("kv.rows_received", len(frame.rows))] if frame.rows else []
 
-    def _merge(self, row: Row) -> Row | None:
+    def _merge(self, row: Row, now: float) -> Row | None:
         """Merge a neighbor's row, and return the result if the table has changed."""
         self._clock.adopt(row.order_key)
         old = self.table.get(row.key)
@@ -471,7 +486,7 @@ class KeyValue:
             return None
         if not self._discards.admit(size_of(merged) - size_of(old)):
             return None
-        self.table.store(merged)
+        self._store(merged, now)
         self._saving.row_received(merged.key)
         return merged
 

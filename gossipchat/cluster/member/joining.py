@@ -72,6 +72,7 @@ class Joining:
     Attributes:
         seeds: Starts and retries the joins.
         discovery: Finds members on the LAN. It is None if that is turned off.
+        is_name_reused: Whether a seed knew another node by this member's name.
     """
 
     def __init__(
@@ -108,6 +109,7 @@ class Joining:
         self._has_seed_list = False
         self._has_found_peer = False
         self.discovery: Discovery | None = None
+        self.is_name_reused = False
         self.seeds = Seeds(
             reactor=self._reactor,
             resolve=self._resolve_seed,
@@ -249,6 +251,7 @@ class Joining:
                 self._advertised.member_contacted(address.host)
                 self.seeds.join_finished(address, None)
                 self._has_seed_list |= self._has_company()
+                self.is_name_reused |= event.is_name_reused
                 self.check_joined(at_once=True)
             case events.JoinFailed(address, reason):
                 if _is_unanswered(event):

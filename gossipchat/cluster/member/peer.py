@@ -21,8 +21,8 @@ on the way to the driver, and it passes network events up to them.
 
 Every other state machine is optional, and is added as a ``Part`` that names the types
 that it handles. Higher layers add those of chat and teams, which this module does not
-know. The member adds transfer connections, requests and, outside a team, the key-value
-store.
+know. The member adds transfer connections, requests, the handover of keys and, outside
+a team, the key-value store.
 
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
@@ -40,6 +40,8 @@ from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster import effects
 from gossipchat.cluster.effects import Count, Moment, Notify, guarded
+from gossipchat.cluster.handover import events as handover
+from gossipchat.cluster.handover.machine import Handover
 from gossipchat.cluster.kv import events as key_value
 from gossipchat.cluster.kv.machine import KeyValue
 from gossipchat.cluster.membership import events as membership
@@ -84,6 +86,7 @@ ROUTING = "routing"
 KV = "kv"
 TRANSFERS = "transfers"
 REQUESTS = "requests"
+HANDOVER = "handover"
 
 INTERNAL_EFFECTS = frozenset(
     {
@@ -170,6 +173,17 @@ def requests_part(machine: Requests) -> Part:
         receives=get_args(requests.Event),
         observes=(MembersChanged, effects.LeaveRequest),
         memory_usage=machine.memory_usage,
+    )
+
+
+def handover_part(machine: Handover) -> Part:
+    """Return the state machine that hands keys over. It must follow the requests'."""
+    return Part(
+        name=HANDOVER,
+        machine=machine,
+        handle=machine.handle,
+        receives=get_args(handover.Event),
+        observes=(effects.Started, MembersChanged),
     )
 
 

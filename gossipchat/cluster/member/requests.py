@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import UnfinishedRequestError
 from gossipchat.base.memory import MemoryUsage
+from gossipchat.base.types import NodeName
 from gossipchat.cluster.member.async_utils import deferred, poll_until
 from gossipchat.cluster.member.driver import STOPPING, Driver
 from gossipchat.cluster.member.net.links.transfers import TransferManager
@@ -31,8 +32,10 @@ from gossipchat.cluster.requests.events import (
     StopServing,
     Submission,
     Submitted,
+    Tags,
     Task,
 )
+from gossipchat.cluster.requests.key_gate import KeyVerdict
 from gossipchat.cluster.requests.machine import Requests
 from gossipchat.cluster.requests.serving import Concurrency
 from gossipchat.cluster.transfers.machine import IDLE
@@ -67,6 +70,11 @@ class RequestService:
     def buffer_usage(self) -> MemoryUsage:
         """Return the size of the transfer connections' unprocessed input."""
         return self._connections.buffers.usage()
+
+    def owner(self, key: bytes, tags: Tags) -> NodeName | None:
+        """Return the name of a key's owner, or None if no member has the tags."""
+        owner = self._machine.candidates.owner(key, tags)
+        return None if owner is None else owner.name
 
     # --- Calling ----------------------------------------------------------------------
 
@@ -154,6 +162,14 @@ class RequestService:
         """Return the number of requests and queries that a handler has to finish."""
         return self._machine.serving.unfinished(name)
 
+    def has_lost_key(self, task: Task) -> bool:
+        """Return whether a task that has waited elsewhere must no longer start."""
+        if task.key is None or task.owner_tags is None:
+            return False
+        now = self._transport.reactor.seconds()
+        verdict = self._machine.gate.check(task.key, task.owner_tags, now)
+        return verdict is not KeyVerdict.START
+
     def _run(self, run: RunTasks) -> None:
         for task in run.tasks:
             self._run_task(task)
@@ -165,13 +181,14 @@ class RequestService:
         self._driver.feed(Submitted([StopServing()]))
 
     @deferred
-    async def finish_serving(self, max_wait: float) -> None:
-        """Drain, and wait until the running handlers' replies have been written."""
+    async def finish_serving(self, max_wait: float) -> int:
+        """Drain, wait for the replies to be written, and return how many are not."""
         self.drain()
         reactor = self._transport.reactor
         await poll_until(
             reactor, lambda: self._is_closed or not self._machine.owes_replies, max_wait
         )
+        return 0 if self._is_closed else self._machine.serving.awaited_count
 
     def close(self) -> None:
         """Fail the calls that are waiting, and close the connections gracefully."""

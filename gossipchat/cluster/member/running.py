@@ -24,6 +24,8 @@ from gossipchat.base.status import CheckStatus
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.effects import LeaveRequest, Started
+from gossipchat.cluster.handover.events import OVERDUE_COUNTER, TakeWork
+from gossipchat.cluster.handover.holding import HANDLERS_SHARE
 from gossipchat.cluster.member import data_dir
 from gossipchat.cluster.member.admission import record_first_homes
 from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
@@ -31,6 +33,7 @@ from gossipchat.cluster.member.bootstrap import make_peer
 from gossipchat.cluster.member.cluster_keys import ClusterKeys
 from gossipchat.cluster.member.config.settings import MemberSettings, is_in_team
 from gossipchat.cluster.member.driver import Driver
+from gossipchat.cluster.member.handover import HandoverService
 from gossipchat.cluster.member.health import Health
 from gossipchat.cluster.member.joining import Joining
 from gossipchat.cluster.member.key_value import KeyValueService
@@ -64,9 +67,6 @@ from gossipchat.cluster.wire.keyring import KeyRing
 from gossipchat.cluster.wire.memberlist import PushPull
 
 log = Logger()
-
-HANDLERS_SHARE = 0.75
-"""The part of ``grace`` for running handlers. The rest is for storing their writes."""
 
 LEAVE_TIMEOUT = 4.0
 """Maximum seconds for telling the other members that this one has left."""
@@ -114,9 +114,10 @@ class RunningMember:
         observers: Called with every event, after it has been logged. This includes each
             ``Change``, ``UserEvent`` and query.
         members: Reads, watches and changes the member list.
-        joining: Finds the cluster. It and the next four exist once the member is open.
+        joining: Finds the cluster. It and the next five exist once the member is open.
         queries: Sends and receives user events and queries.
         requests: Sends and serves requests.
+        handover: Hands the keys that a program follows to their next owners.
         cluster_keys: Lists and rotates the encryption keys of all members.
         health: Reports the status and the metrics.
         status_watch: Calls watchers when the status changes.
@@ -267,6 +268,7 @@ class RunningMember:
             self.resources.on_close(
                 self._kv.close, self.driver.stop, self.resources.cancel_jobs
             )
+        self.handover = HandoverService(self)
         self.joining.restrict_admission(self.files, stored.members)
         self.joining.schedule_joins(stored.members, self.team_device)
         self.joining.schedule_discovery(self.keyring, self.team_device)
@@ -281,6 +283,9 @@ class RunningMember:
         self.resources.start_jobs()
         self.warnings.start()
         self.resources.on_close(self.warnings.stop)
+        if not self.settings.is_library:
+            # A library member waits a little longer, and tells the handover itself.
+            self.joined.wait().addCallback(lambda _: self.handover.submit([TakeWork()]))
         self.joining.check_joined()
 
     def drain(self) -> None:
@@ -332,7 +337,14 @@ class RunningMember:
         self, deadline: float, would_lose_writes: Callable[[], bool]
     ) -> None:
         for_handlers = self._time_left(HANDLERS_SHARE * self.settings.grace)
-        await self.requests.finish_serving(for_handlers)
+        if unfinished := await self.requests.finish_serving(for_handlers):
+            self.driver.counts[OVERDUE_COUNTER] += 1
+            log.warn(
+                "this member is leaving with {count} unfinished requests, because its"
+                " grace is up",
+                count=unfinished,
+            )
+        await self.handover.finish(deadline)
         if self._kv is not None:
             await self._kv.hand_over(deadline, would_lose_writes)
 

@@ -183,6 +183,13 @@ class SyncRequest(Struct, frozen=True):
     address: Address
 
 
+class ShareRecords(Struct, frozen=True):
+    """Tell a member about others at once, because the flood may be at its limit."""
+
+    to: NodeName
+    about: tuple[NodeName, ...]
+
+
 class RelayCongested(Struct, frozen=True):
     """A relay is running, but is behind with the packets that it has to forward."""
 
@@ -580,6 +587,9 @@ class Joined(Struct, frozen=True):
     address: Address
     members: int
     """The number of members that the seed listed."""
+    is_name_reused: bool = False
+    """Whether the seed knew another node by our name. It then lists this node only
+    after a check, which can take a second."""
 
 
 class JoinFailed(Struct, frozen=True):
@@ -740,6 +750,7 @@ NodeEvent = (
     | FellBehind
     | JoinClusterRequest
     | SyncRequest
+    | ShareRecords
     | DevicesChanged
     | PacketRejected
 )

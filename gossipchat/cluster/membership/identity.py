@@ -46,6 +46,9 @@ OPEN_TAG = "gc-open"
 """The tag of a member without a key that admits every user of its host, if its address
 does not show that. The value is empty."""
 
+FOLLOWER_TAG = "gc-keys"
+"""The tag of a member that follows keys. The value is its ``grace`` in seconds."""
+
 IPV6_TAG = "gc-ipv6"
 """The tag in which a server that advertises IPv4 gives its IPv6 address and port."""
 

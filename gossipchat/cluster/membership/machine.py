@@ -560,6 +560,8 @@ class Membership:
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case events.SyncRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.ROUTINE, now)]
+            case events.ShareRecords(to, about):
+                return flood.share_records(state, to, about)
             case DevicesChanged():
                 return handle_roster_changed(state, event, now)
             case events.PacketRejected():

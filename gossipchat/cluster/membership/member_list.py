@@ -49,6 +49,14 @@ class ListedMember(Protocol):
         """The status that users see."""
 
     @property
+    def incarnation(self) -> int:
+        """A number that the member raises whenever its record changes."""
+
+    @property
+    def crash_confirmed(self) -> bool:
+        """Whether the member's process is known to have exited."""
+
+    @property
     def changed_at(self) -> float:
         """When the status last changed."""
 

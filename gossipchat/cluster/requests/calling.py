@@ -9,11 +9,13 @@ fully written, unless the target then refuses it. Every rule follows from that:
 - After that, only a call with ``retry`` moves on. It keeps waiting for a target that
   has merely stopped responding, and takes the first reply.
 - A call fails with ``RefusedError`` only if no attempt may have begun.
+- A target that does not own a call's key turns it back. The call then starts over.
 """
 
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
+from functools import lru_cache
 from math import ceil, inf
 from random import Random
 
@@ -29,7 +31,8 @@ from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.member_list import ListedMember, MemberList
 from gossipchat.cluster.requests.candidates import Candidates
-from gossipchat.cluster.requests.events import Call, CallResult
+from gossipchat.cluster.requests.events import Call, CallResult, Tags
+from gossipchat.cluster.requests.key_gate import KeyGate
 from gossipchat.cluster.requests.messages import (
     MAX_INLINE_BYTES,
     MAX_REASON_BYTES,
@@ -47,9 +50,15 @@ from gossipchat.cluster.requests.session import RequestSession
 from gossipchat.cluster.transfers.events import PathObstacle
 from gossipchat.cluster.transfers.machine import Transfers
 from gossipchat.cluster.transfers.path import TransferPath
+from gossipchat.cluster.wire.serf import encode_tags
 
 MAX_REMAINING_SECONDS = 1e12
 """Longer timeouts travel as this one, so that they fit the field."""
+
+MIN_REPEAT_DELAY = 0.005
+MAX_REPEAT_DELAY = 0.2
+"""Seconds before a call that was turned back is repeated, unless the member list
+changes first. The delay doubles each time."""
 
 OBSTACLES = {
     PathObstacle.UNREACHABLE: "cannot be reached",
@@ -88,8 +97,10 @@ class _PendingCall:
         "deadline",
         "excluded",
         "interrupted",
+        "leaving",
         "lost_at",
         "problem",
+        "repeat_delay",
     )
 
     def __init__(self, call: Call, now: float) -> None:
@@ -99,6 +110,9 @@ class _PendingCall:
         self.excluded: set[NodeName] = set()
         """The members that are being asked, or are not to be asked again."""
         self.interrupted: set[NodeName] = set()
+        self.leaving: tuple[NodeName, ...] = ()
+        """The members that have said that they are draining."""
+        self.repeat_delay = MIN_REPEAT_DELAY
         self.lost_at: NodeName | None = None
         """The last target that may have begun, and will not reply."""
         self.problem = ""
@@ -108,7 +122,17 @@ class _PendingCall:
 class Attempt:
     """A call's request to one target."""
 
-    __slots__ = ("id", "key", "name", "offset", "parts", "pending", "session", "stage")
+    __slots__ = (
+        "id",
+        "is_fallback",
+        "key",
+        "name",
+        "offset",
+        "parts",
+        "pending",
+        "session",
+        "stage",
+    )
 
     def __init__(
         self, number: int, pending: _PendingCall, name: NodeName, key: AuthorKey
@@ -117,6 +141,7 @@ class Attempt:
         self.pending = pending
         self.name = name
         self.key = key
+        self.is_fallback = False
         self.stage = _Stage.CONNECTING
         self.session: RequestSession | None = None
         self.offset = 0
@@ -129,11 +154,19 @@ class Attempt:
         payload = call.payload
         remaining = min(self.pending.deadline - now, MAX_REMAINING_SECONDS)
         if self.stage is _Stage.QUEUED and remaining > 0:
-            is_inline = len(payload) <= MAX_INLINE_BYTES
+            tags = b"" if call.key is None else _encode_tags(call.tags)
+            size = len(payload) + len(call.key or b"") + len(tags)
+            is_inline = size <= MAX_INLINE_BYTES
             self.stage = _Stage.WRITTEN if is_inline else _Stage.ANNOUNCED
-            data = payload if is_inline else b""
             return Request(
-                self.id, call.name, ceil(remaining * 1000), len(payload), data
+                id=self.id,
+                name=call.name,
+                remaining_ms=ceil(remaining * 1000),
+                size=len(payload),
+                data=payload if is_inline else b"",
+                key=call.key,
+                tags=tags,
+                is_fallback=self.is_fallback,
             )
         if self.stage is not _Stage.UPLOADING:
             return None
@@ -157,7 +190,8 @@ class Calling:
 
     Attributes:
         results: The calls that have ended. The owner empties this.
-        next_deadline: No call times out before this.
+        internal_results: Likewise, for the internal calls.
+        next_deadline: No call times out, or is due to be repeated, before this.
         needs_flush: Whether a path has been asked for. The owner resets this.
     """
 
@@ -170,15 +204,19 @@ class Calling:
         rng: Random,
     ) -> None:
         self.results: list[CallResult] = []
+        self.internal_results: list[CallResult] = []
         self.next_deadline = inf
         self.needs_flush = False
         self.candidates = Candidates(members, rng)
+        self.gate = KeyGate(members, self.candidates)
         self._members = members
         self._transfers = transfers
         self._session_on = session_on
         self._counts = counts
         self._calls: dict[Hashable, _PendingCall] = {}
         self._untargeted: deque[_PendingCall] = deque()
+        self._turned_back: dict[_PendingCall, float] = {}
+        """When each of those calls is repeated."""
         self._connecting: dict[AuthorKey, dict[Attempt, None]] = {}
         self._attempts: dict[int, Attempt] = {}
         # A relay can deliver a reply to the next run of the member that asked for it.
@@ -237,12 +275,21 @@ class Calling:
                 self._time_out(pending)
             else:
                 self.next_deadline = min(self.next_deadline, pending.deadline)
+        for pending, due_at in list(self._turned_back.items()):
+            if now >= due_at:
+                del self._turned_back[pending]
+                self._untargeted.append(pending)
+            else:
+                self.next_deadline = min(self.next_deadline, due_at)
         self.review(now)
         for key in list(self._connecting):
             self._connect(key, now)
 
     def review(self, now: float, names: set[NodeName] | None = None) -> None:
         """React to the status of the targets, or only of those with the given names."""
+        if names:
+            self._untargeted += self._turned_back
+            self._turned_back.clear()
         for attempt in list(self._attempts.values()):
             if attempt.stage is _Stage.ENDED or not (
                 names is None or attempt.name in names
@@ -257,12 +304,17 @@ class Calling:
                 or member.status is Status.DEAD
             ):
                 self._fail(attempt, _Setback.GONE, "has failed", now)
-            elif attempt.stage is not _Stage.WRITTEN and self.candidates.is_leaving(
-                member
+            elif attempt.stage is not _Stage.WRITTEN and self._is_leaving(
+                member, attempt.pending.call
             ):
                 self._fail(attempt, _Setback.GONE, "is leaving", now)
             elif member.status is not Status.ALIVE:
                 self._untargeted.append(attempt.pending)
+
+    def _is_leaving(self, member: ListedMember, call: Call) -> bool:
+        if call.is_internal:
+            return member.status is Status.LEFT
+        return self.candidates.is_leaving(member)
 
     def _choose(self, pending: _PendingCall, now: float) -> ListedMember | None:
         call = pending.call
@@ -272,7 +324,7 @@ class Calling:
         member = self._members.named(NodeName(call.member))
         if member is None:
             pending.problem = f"there is no member named {short_repr(call.member)}"
-        elif self.candidates.is_leaving(member):
+        elif self._is_leaving(member, call):
             pending.problem = f"{member.name} is leaving or has left"
         elif not member.is_live:
             pending.problem = f"{member.name} has failed"
@@ -331,6 +383,8 @@ class Calling:
             )
         elif pending.attempts:
             text += f"; it was not run, and was waiting for {pending.attempts[-1].name}"
+        elif pending in self._turned_back:
+            text += f"; it was not run, because {pending.problem}"
         self._finish(pending, "timeout", WaitTimeoutError(text))
 
     def _finish(
@@ -341,11 +395,14 @@ class Calling:
         member: NodeName | None = None,
     ) -> None:
         self._end_call(pending, outcome)
-        self.results.append(CallResult(pending.call.token, value, member))
+        results = self.internal_results if pending.call.is_internal else self.results
+        results.append(CallResult(pending.call.token, value, member))
 
     def _end_call(self, pending: _PendingCall, outcome: str) -> None:
         del self._calls[pending.call.token]
-        self._counts[f"requests.sent.{outcome}"] += 1
+        self._turned_back.pop(pending, None)
+        if not pending.call.is_internal:
+            self._counts[f"requests.sent.{outcome}"] += 1
         while pending.attempts:
             self._end_attempt(pending.attempts[-1])
 
@@ -361,6 +418,9 @@ class Calling:
             return
         self._last_id += 1
         attempt = Attempt(self._last_id, pending, target.name, target.key)
+        attempt.is_fallback = self.candidates.is_fallback(
+            pending.call, target, pending.leaving
+        )
         pending.attempts.append(attempt)
         self._attempts[attempt.id] = attempt
         path = self._transfers.checked_path_to(target.key, now)
@@ -546,10 +606,37 @@ class Calling:
         elif reply.outcome is RequestOutcome.EXPIRED:
             self._end_attempt(attempt, is_answered=True)
             self._time_out(pending)
+        elif reply.outcome is RequestOutcome.TURNED_BACK:
+            self._start_over(attempt, reply.data.decode(errors="surrogateescape"), now)
         elif reply.outcome is RequestOutcome.LEAVING:
+            pending.leaving += (attempt.name,)
             self._fail(attempt, _Setback.GONE, "is leaving", now, has_not_begun=True)
         elif reply.outcome is RequestOutcome.INTERRUPTED:
             self._fail(attempt, _Setback.GONE, "stopped its handler", now)
+        elif pending.call.is_internal:
+            self._end_attempt(attempt, is_answered=True)
+            self._finish(pending, "refused", RefusedError(reason), attempt.name)
         else:
             problem = f"refused it: {reason}"
             self._fail(attempt, _Setback.REFUSED, problem, now, has_not_begun=True)
+
+    def _start_over(self, attempt: Attempt, supposed_owner: str, now: float) -> None:
+        """Plan to repeat a call whose target has turned it back."""
+        pending = attempt.pending
+        self._end_attempt(attempt, is_answered=True)
+        self.gate.share(attempt.name, NodeName(supposed_owner))
+        # A member that has left or failed may have a successor of the same name.
+        pending.excluded = {each.name for each in pending.attempts}
+        pending.leaving = ()
+        if pending.lost_at is None:
+            pending.problem = f"{attempt.name} does not own its key by its own list"
+        due_at = now + pending.repeat_delay
+        pending.repeat_delay = min(2 * pending.repeat_delay, MAX_REPEAT_DELAY)
+        self._turned_back[pending] = due_at
+        self.next_deadline = min(self.next_deadline, due_at)
+
+
+@lru_cache(maxsize=256)
+def _encode_tags(tags: Tags) -> bytes:
+    # They fit, because the target has them.
+    return encode_tags(dict(tags)) if tags else b""

@@ -4,7 +4,7 @@ from collections.abc import Container
 from random import Random
 
 from gossipchat.base.containers import BoundedDict
-from gossipchat.base.rendezvous import score
+from gossipchat.base.rendezvous import encode_name, score
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.member_list import (
@@ -12,7 +12,7 @@ from gossipchat.cluster.membership.member_list import (
     MemberList,
     MembersChanged,
 )
-from gossipchat.cluster.requests.events import Call
+from gossipchat.cluster.requests.events import Call, Tags
 
 MAX_SELECTIONS = 256
 """Number of combinations of tags whose candidates are kept until the next change."""
@@ -27,8 +27,6 @@ AVOID_SECONDS = 10.0
 """Seconds for which requests to any member prefer others to one whose path has failed.
 A crash is then avoided before the member list shows it."""
 
-_Tags = tuple[tuple[str, str], ...]
-
 
 class Candidates:
     """
@@ -42,8 +40,8 @@ class Candidates:
         self.is_draining = False
         self._members = members
         self._rng = rng
-        self._selections = BoundedDict[_Tags, list[ListedMember]](MAX_SELECTIONS)
-        self._owners = BoundedDict[tuple[bytes, _Tags], ListedMember](MAX_RANKED_KEYS)
+        self._selections = BoundedDict[Tags, list[ListedMember]](MAX_SELECTIONS)
+        self._owners = BoundedDict[tuple[bytes, Tags], ListedMember](MAX_RANKED_KEYS)
         self._avoided_until = BoundedDict[AuthorKey | None, float]()
 
     def follow(self, report: MembersChanged) -> None:
@@ -68,7 +66,7 @@ class Candidates:
             return self.is_draining
         return member.is_leaving or member.status is Status.LEFT
 
-    def with_tags(self, tags: _Tags) -> list[ListedMember]:
+    def with_tags(self, tags: Tags) -> list[ListedMember]:
         """Return the live members that have the tags and are not draining."""
         selected = self._selections.get(tags)
         if selected is None:
@@ -80,6 +78,25 @@ class Candidates:
             ]
             self._selections.put(tags, selected)
         return selected
+
+    def owner(self, key: bytes, tags: Tags) -> ListedMember | None:
+        """Return a key's owner, or None if no member has the tags."""
+        return self._owner(key, tags) if self.with_tags(tags) else None
+
+    def is_fallback(
+        self, call: Call, target: ListedMember, leaving: Container[NodeName]
+    ) -> bool:
+        """Return whether a retry has passed over a member that is not ``leaving``."""
+        if call.key is None or not call.retry:
+            return False
+        if target is self._owner(call.key, call.tags):
+            return False
+        staying = [
+            each
+            for each in self.with_tags(call.tags)
+            if each is target or each.name not in leaving
+        ]
+        return target is not _highest(staying, call.key)
 
     def choose(
         self,
@@ -128,7 +145,7 @@ class Candidates:
         tier = [each for each in usable if promise(each) == best]
         return self._rng.choice(tier) if call.key is None else _highest(tier, call.key)
 
-    def _owner(self, key: bytes, tags: _Tags) -> ListedMember:
+    def _owner(self, key: bytes, tags: Tags) -> ListedMember:
         owner = self._owners.get((key, tags))
         if owner is None:
             owner = _highest(self.with_tags(tags), key)
@@ -143,6 +160,4 @@ class Candidates:
 
 def _highest(members: list[ListedMember], key: bytes) -> ListedMember:
     """Return the member that ``owner_of`` would choose."""
-    return max(
-        members, key=lambda each: score(each.name.encode(errors="surrogateescape"), key)
-    )
+    return max(members, key=lambda each: score(encode_name(each.name), key))

@@ -7,13 +7,17 @@ from msgspec import Struct
 from gossipchat.base.errors import GossipChatError, UsageError, short_repr
 from gossipchat.base.types import NodeName
 from gossipchat.cluster import effects as shared
-from gossipchat.cluster.membership.events import QueryReceived
+from gossipchat.cluster.membership.events import QueryReceived, ShareRecords
 from gossipchat.cluster.requests.messages import (
+    MAX_KEY_BYTES,
     MAX_NAME_CHARACTERS,
     MAX_PAYLOAD_BYTES,
     RequestOutcome,
 )
 from gossipchat.cluster.transfers.events import Flush, RequestInput
+
+Tags = tuple[tuple[str, str], ...]
+"""The tags that a member must have, sorted by name."""
 
 # --- Calling --------------------------------------------------------------------------
 
@@ -32,10 +36,13 @@ class Call(Struct, frozen=True, kw_only=True):
     timeout: float
     member: str | None = None
     key: bytes | None = None
-    tags: tuple[tuple[str, str], ...] = ()
+    tags: Tags = ()
     retry: bool = False
     callers: tuple[str, ...] = ()
     """The names of the handlers on this member that are waiting for the reply."""
+    is_internal: bool = False
+    """Whether the call is part of a handover. It may then go to a member that drains,
+    is not counted, and ends in an ``InternalInput``."""
 
     def __post_init__(self) -> None:
         """Check the arguments."""
@@ -45,6 +52,11 @@ class Call(Struct, frozen=True, kw_only=True):
             raise UsageError(
                 f"the payload has {len(self.payload):,} bytes, but a request can have"
                 f" at most {MAX_PAYLOAD_BYTES:,}"
+            )
+        if self.key is not None and len(self.key) > MAX_KEY_BYTES:
+            raise UsageError(
+                f"the key has {len(self.key):,} bytes, but that of a request can have"
+                f" at most {MAX_KEY_BYTES:,}: use a hash of it"
             )
         if not self.timeout >= 0:
             raise UsageError(f"the timeout is {self.timeout}, but must not be negative")
@@ -67,7 +79,7 @@ class CallResult(Struct, frozen=True):
     token: Hashable
     value: bytes | GossipChatError
     member: NodeName | None = None
-    """The member that replied."""
+    """The member that replied, or that refused an internal call."""
 
 
 class CallsFinished(Struct, frozen=True):
@@ -90,6 +102,9 @@ class Task(Struct, frozen=True, eq=False):
     """The names of the handlers on this member that are waiting for the reply."""
     query: QueryReceived | None = None
     """The Serf query, if the task is not for a request."""
+    key: bytes | None = None
+    owner_tags: Tags | None = None
+    """The tags with which this member must own the key, or None if it need not."""
 
 
 class RunTasks(Struct, frozen=True):
@@ -117,7 +132,18 @@ class StopServing(Struct, frozen=True):
     """Refuse the requests that are queued, and all later ones."""
 
 
-Submission = Call | CancelCall | TaskFinished | QueueQuery | StopServing
+class ReviewKeys(Struct, frozen=True):
+    """Check the waiting requests again, because their keys may have become ready."""
+
+
+class InternalInput(Struct, frozen=True):
+    """The requests that have arrived for the handover, and the results of its own."""
+
+    tasks: Sequence[Task]
+    results: Sequence[CallResult]
+
+
+Submission = Call | CancelCall | TaskFinished | QueueQuery | StopServing | ReviewKeys
 
 
 class Submitted(Struct, frozen=True):
@@ -127,12 +153,20 @@ class Submitted(Struct, frozen=True):
 
 
 Event = Submitted | RequestInput
-Effect = CallsFinished | RunTasks | Flush | shared.StartTimer | shared.Count
+Effect = (
+    CallsFinished
+    | RunTasks
+    | InternalInput
+    | ShareRecords
+    | Flush
+    | shared.StartTimer
+    | shared.Count
+)
 
 
-def selector(tags: Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:
+def selector(tags: Mapping[str, str] | None) -> Tags:
     """Convert the tags that a target must have to the form that ``Call`` takes."""
-    return tuple(tags.items()) if tags else ()
+    return tuple(sorted(tags.items())) if tags else ()
 
 
 def _is_text(name: str) -> bool:

@@ -56,6 +56,8 @@ class Requests:
         rng: Chooses among equal targets.
 
     Attributes:
+        candidates: The members that can take requests.
+        gate: Decides whether a request for a key may start.
         serving: The requests that this member has received.
     """
 
@@ -65,8 +67,10 @@ class Requests:
         self._counts: Counter[str] = Counter()
         self._sessions: dict[TransferPath | None, RequestSession] = {}
         self._sessions_with_output: dict[RequestSession, None] = {}
-        self.serving = Serving(self._counts)
         self._calling = Calling(members, transfers, self._session_on, self._counts, rng)
+        self.candidates = self._calling.candidates
+        self.gate = self._calling.gate
+        self.serving = Serving(self._counts, self.gate)
         self._needs_flush = False
         self._tick_at = inf
         self._ticked_at = -inf
@@ -74,7 +78,7 @@ class Requests:
     @property
     def owes_replies(self) -> bool:
         """Whether a handler is running for a caller, or a reply is not written yet."""
-        return self.serving.has_requests or any(
+        return self.serving.awaited_count > 0 or any(
             session.has_output or (path and self._transfers.has_unsent_requests(path))
             for path, session in self._sessions.items()
         )
@@ -95,10 +99,11 @@ class Requests:
             case TimerFired(_Tick(due_at)) if due_at == self._tick_at:
                 self._tick(now)
             case MembersChanged():
-                self._calling.candidates.follow(event)
-                if not self._calling:
+                self.candidates.follow(event)
+                if not self._calling and self.serving.is_idle:
                     return []
                 self._calling.review(now, _names_in(event))
+                self.serving.review_keys(now)
             case LeaveRequest():
                 self._handle_submission(events.StopServing(), now)
         self._advance(now)
@@ -112,9 +117,11 @@ class Requests:
         elif isinstance(item, events.CancelCall):
             self._calling.cancel(item.token)
         elif isinstance(item, events.QueueQuery):
-            self.serving.queue_query(item.query)
+            self.serving.queue_query(item.query, now)
+        elif isinstance(item, events.ReviewKeys):
+            self.serving.review_keys(now)
         else:
-            self._calling.candidates.drain()
+            self.candidates.drain()
             self.serving.drain()
 
     def _tick(self, now: float) -> None:
@@ -171,7 +178,7 @@ class Requests:
                 callers = () if session.path else self._calling.callers_of(item.id)
                 self.serving.handle_request(session, item, callers, now)
             elif isinstance(item, (RequestPart, Cancel)):
-                self.serving.handle_item(session, item)
+                self.serving.handle_item(session, item, now)
             else:
                 self._calling.handle_item(session, item, now)
 
@@ -220,6 +227,7 @@ class Requests:
         calling = self._calling
         effects: list[Effect] = [Count(*count) for count in self._counts.items()]
         self._counts.clear()
+        effects += self.gate.take_effects()
         if self._sessions or calling or not self.serving.is_idle:
             due_at = min(now + TICK_INTERVAL, calling.next_deadline)
             due_at = max(due_at, self._ticked_at + MIN_TICK_INTERVAL, now)
@@ -236,6 +244,11 @@ class Requests:
         if calling.results:
             effects.append(events.CallsFinished(calling.results))
             calling.results = []
+        if self.serving.internal_tasks or calling.internal_results:
+            tasks = self.serving.internal_tasks
+            effects.append(events.InternalInput(tasks, calling.internal_results))
+            self.serving.internal_tasks = []
+            calling.internal_results = []
         return effects
 
 

@@ -17,14 +17,22 @@ from gossipchat.cluster.transfers.messages import (
     decode_with,
 )
 from gossipchat.cluster.wire.frames import U63
+from gossipchat.cluster.wire.memberlist import MAX_META_BYTES
 
 MAX_PAYLOAD_BYTES = 4 << 20
 """Maximum size of a request's payload, and of a reply."""
 
 MAX_NAME_CHARACTERS = 256
 
+MAX_KEY_BYTES = 16_384
+
+HANDOVER_NAME = "_serf_handover"
+"""The name of the requests in which members hand keys over. No release lets a program
+answer a name with Serf's prefix."""
+
 MAX_INLINE_BYTES = 32_000
-"""Maximum size of a payload that is sent without waiting for ``Proceed``."""
+"""Maximum size of a payload that is sent without waiting for ``Proceed``, together with
+its key and tags."""
 
 PART_BYTES = 65_536
 """Size of the parts of a larger payload. Each is a batch of its own."""
@@ -50,6 +58,9 @@ class RequestOutcome(IntEnum):
     """The time was up before the handler could start."""
     INTERRUPTED = 5
     """The handler was stopped from outside, as when its program ends."""
+    TURNED_BACK = 6
+    """The target does not own the request's key. The data names the member that does.
+    Earlier releases send no key, and so never get this."""
 
 
 class _Item(Struct, frozen=True, array_like=True, gc=False):
@@ -57,13 +68,18 @@ class _Item(Struct, frozen=True, array_like=True, gc=False):
     """The caller's number for one attempt. It starts at random in each run."""
 
 
-class Request(_Item, frozen=True, gc=False, tag=0):
+class Request(_Item, frozen=True, gc=False, tag=0, omit_defaults=True):
     """A request, or the announcement of one whose ``data`` is shorter than ``size``."""
 
     name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)]
     remaining_ms: U63
     size: _Size
     data: bytes
+    key: Annotated[bytes, Meta(max_length=MAX_KEY_BYTES)] | None = None
+    tags: Annotated[bytes, Meta(max_length=MAX_META_BYTES)] = b""
+    """The tags that the key's owner must have, encoded like those of a member."""
+    is_fallback: bool = False
+    """Whether the key's owner has failed the caller, so that any member may run it."""
 
 
 class Proceed(_Item, frozen=True, gc=False, tag=1):
@@ -111,6 +127,11 @@ _decoder = msgspec.msgpack.Decoder(RequestBatch)
 def decode_batch(data: bytes) -> RequestBatch:
     """Decode a batch, or raise ``DecodeError``."""
     return decode_with(_decoder, data)
+
+
+def key_bytes(request: Request) -> int:
+    """Return the size of a request's key and tags."""
+    return len(request.key or b"") + len(request.tags)
 
 
 def encode_reason(reason: str) -> bytes:

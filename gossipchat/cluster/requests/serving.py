@@ -5,17 +5,24 @@ Each handler has its own queue and limits, so a stuck one cannot starve the othe
 large request waits at its caller until the queue has room. A small one arrives whole,
 and is refused if the queue is full. Every request that is accepted gets a reply, unless
 it is canceled or its path fails.
+
+A request whose key is not ready here is *parked* outside the queue, so that it holds up
+no other key.
 """
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from enum import Enum, auto
+from functools import lru_cache
 
 from gossipchat.base.memory import MIB, MemoryUsage
 from gossipchat.base.types import NodeName
 from gossipchat.cluster.membership.events import QueryReceived
-from gossipchat.cluster.requests.events import Task, TaskFinished
+from gossipchat.cluster.membership.identity import read_tags
+from gossipchat.cluster.requests.events import Tags, Task, TaskFinished, selector
+from gossipchat.cluster.requests.key_gate import KeyGate, KeyVerdict
 from gossipchat.cluster.requests.messages import (
+    HANDOVER_NAME,
     MAX_INLINE_BYTES,
     MAX_PAYLOAD_BYTES,
     PART_BYTES,
@@ -28,6 +35,7 @@ from gossipchat.cluster.requests.messages import (
     RequestPart,
     RequestReply,
     encode_reason,
+    key_bytes,
 )
 from gossipchat.cluster.requests.session import RequestSession
 
@@ -56,6 +64,7 @@ Concurrency = Callable[[str], int | None]
 class _Stage(Enum):
     ANNOUNCED = auto()
     UPLOADING = auto()
+    PARKED = auto()
     QUEUED = auto()
     RUNNING = auto()
     REPLYING = auto()
@@ -80,8 +89,11 @@ class _Job:
         "callers",
         "deadline",
         "id",
+        "key",
+        "key_bytes",
         "offset",
         "on_sent",
+        "owned_key",
         "parts",
         "query",
         "queue",
@@ -108,9 +120,18 @@ class _Job:
         """Where the reply goes, or None if nobody is waiting for one."""
         self.query: QueryReceived | None = None
         self.callers: tuple[str, ...] = ()
+        self.key: bytes | None = None
+        self.key_bytes = 0
+        self.owned_key: tuple[bytes, Tags] | None = None
+        """The key and tags, if the job may start only on their owner."""
         self.parts: list[bytes] = []
         self.offset = 0
         """The bytes received so far, and then the bytes of the reply that were sent."""
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether the job belongs to a handover."""
+        return self.queue.name == HANDOVER_NAME
 
     def take(self, now: float) -> Item | None:
         """Return the next item of the reply."""
@@ -133,16 +154,25 @@ class Serving:
 
     Args:
         counts: The counters to increment.
+        gate: Decides about the requests that have a key.
 
     Attributes:
         concurrency: Tells which handlers exist. It may be replaced.
+        has_handover: Whether anything takes the ``internal_tasks``.
         tasks: The handlers to start. The owner empties this.
+        internal_tasks: Likewise, for the requests of a handover.
+        running_keys: The number of running handlers for each key and tags.
     """
 
-    def __init__(self, counts: Counter[str]) -> None:
+    def __init__(self, counts: Counter[str], gate: KeyGate) -> None:
         self.concurrency: Concurrency = lambda name: None
+        self.has_handover = False
         self.tasks: list[Task] = []
+        self.internal_tasks: list[Task] = []
+        self.running_keys: Counter[tuple[bytes, Tags]] = Counter()
         self._counts = counts
+        self._gate = gate
+        self._parked: dict[_Job, None] = {}
         self._is_draining = False
         self._queues: dict[str, _HandlerQueue] = {}
         self._changed_queues: dict[_HandlerQueue, None] = {}
@@ -156,9 +186,14 @@ class Serving:
         return not self._queues
 
     @property
-    def has_requests(self) -> bool:
-        """Whether any caller is waiting for a reply."""
-        return bool(self._requests)
+    def awaited_count(self) -> int:
+        """The number of requests, other than internal ones, whose callers wait."""
+        return sum(not job.is_internal for job in self._requests.values())
+
+    @property
+    def has_parked_requests(self) -> bool:
+        """Whether any request is waiting for its key to be ready."""
+        return bool(self._parked)
 
     def sessions(self) -> set[RequestSession]:
         """Return the sessions on which a reply is owed."""
@@ -193,8 +228,18 @@ class Serving:
         """Accept or refuse a request. ``callers`` is as in ``Task``."""
         if (session, request.id) in self._requests:
             return
-        if self._is_draining:
+        owned_key = None
+        if request.key is not None and not request.is_fallback:
+            owned_key = (request.key, _decode_tags(request.tags))
+        if self._is_draining and request.name != HANDOVER_NAME:
             self._notify(session, request.id, RequestOutcome.LEAVING)
+            if owned_key is not None:
+                self._gate.explain(session.peer, *owned_key)
+            return
+        # A member that has lost the key may have removed the handler too.
+        if owned_key and self._gate.check(*owned_key, now) is KeyVerdict.TURN_BACK:
+            owner = self._gate.explain(session.peer, *owned_key)
+            self._notify(session, request.id, RequestOutcome.TURNED_BACK, owner)
             return
         if problem := self._find_obstacle(request, callers):
             self._notify(
@@ -206,18 +251,23 @@ class Serving:
         job.session = session
         job.id = request.id
         job.callers = callers
+        if request.key is not None:
+            job.key = request.key
+            job.owned_key = owned_key
+            job.key_bytes = key_bytes(request)
+            job.queue.request_bytes += job.key_bytes
         self._requests[session, request.id] = job
         if len(request.data) == request.size:
             job.queue.request_bytes += job.size
             job.parts.append(request.data)
-            self._enqueue(job)
+            self._enqueue(job, now)
         elif callers:
             # The requests of the waiting handlers may be what fills the queue.
             self._admit(job)
         else:
             job.queue.announced[job] = None
 
-    def queue_query(self, query: QueryReceived) -> None:
+    def queue_query(self, query: QueryReceived, now: float) -> None:
         """Queue a Serf query. Whoever runs its task sends the response."""
         job = self._add_job(
             query.name, query.source, query.deadline, len(query.payload)
@@ -225,9 +275,11 @@ class Serving:
         job.query = query
         job.queue.request_bytes += job.size
         job.parts.append(query.payload)
-        self._enqueue(job)
+        self._enqueue(job, now)
 
-    def handle_item(self, session: RequestSession, item: RequestPart | Cancel) -> None:
+    def handle_item(
+        self, session: RequestSession, item: RequestPart | Cancel, now: float
+    ) -> None:
         """Handle what a caller sends after its request."""
         job = self._requests.get((session, item.id))
         if job is None:
@@ -235,7 +287,7 @@ class Serving:
         if isinstance(item, Cancel):
             self._abandon(job)
         elif job.stage is _Stage.UPLOADING:
-            self._collect(job, item)
+            self._collect(job, item, now)
 
     def handle_lost_session(self, session: RequestSession) -> None:
         """Drop the requests whose replies cannot be sent."""
@@ -244,18 +296,23 @@ class Serving:
 
     def _find_obstacle(self, request: Request, callers: tuple[str, ...]) -> str | None:
         name = request.name
-        if self.concurrency(name) is None:
+        if self._concurrency_of(name) is None:
             return _no_handler(name)
         if len(callers) > MAX_NESTING:
             return f"more than {MAX_NESTING} of its handlers wait for each other"
         queue = self._queues.get(name)
         if queue is None:
             return None
-        size = queue.request_bytes + len(request.data)
+        size = queue.request_bytes + len(request.data) + key_bytes(request)
         if queue.jobs >= MAX_JOBS or size > MAX_REQUEST_BYTES:
             self._overflows += 1
             return f"the queue of its handler for {name!r} is full"
         return None
+
+    def _concurrency_of(self, name: str) -> int | None:
+        if name == HANDOVER_NAME:
+            return MAX_JOBS if self.has_handover else None
+        return self.concurrency(name)
 
     def _add_job(self, name: str, source: NodeName, deadline: float, size: int) -> _Job:
         queue = self._queues.get(name)
@@ -272,7 +329,7 @@ class Serving:
         if job.session is not None:
             job.session.send_notice(Proceed(job.id))
 
-    def _collect(self, job: _Job, part: RequestPart) -> None:
+    def _collect(self, job: _Job, part: RequestPart, now: float) -> None:
         expected = min(PART_BYTES, job.size - job.offset)
         if part.offset != job.offset or len(part.data) != expected:
             # A relay's connection to this member was replaced between two parts.
@@ -283,10 +340,12 @@ class Serving:
         job.parts.append(part.data)
         job.offset += expected
         if job.offset == job.size:
-            self._enqueue(job)
+            self._enqueue(job, now)
 
-    def _enqueue(self, job: _Job) -> None:
+    def _enqueue(self, job: _Job, now: float) -> None:
         job.stage = _Stage.QUEUED
+        if self._hold_back(job, now):
+            return
         if job.queue.name in job.callers:
             # It takes the place of its caller, which would otherwise wait forever.
             self._start(job)
@@ -294,13 +353,42 @@ class Serving:
             job.queue.queued[job] = None
             self._changed_queues[job.queue] = None
 
+    # --- Keys -------------------------------------------------------------------------
+
+    def review_keys(self, now: float) -> None:
+        """Check the keys of all waiting requests again."""
+        queued = [job for queue in self._queues.values() for job in queue.queued]
+        parked = self._parked
+        self._parked = {}
+        for job in queued:
+            self._hold_back(job, now)
+        for job in parked:
+            self._enqueue(job, now)
+
+    def _hold_back(self, job: _Job, now: float) -> bool:
+        """Park or reject a queued job if its key forbids a start, and say if it did."""
+        if job.owned_key is None:
+            return False
+        verdict = self._gate.check(*job.owned_key, now)
+        if verdict is KeyVerdict.WAIT:
+            job.queue.queued.pop(job, None)
+            job.stage = _Stage.PARKED
+            self._parked[job] = None
+        elif verdict is KeyVerdict.TURN_BACK:
+            owner = self._gate.explain(job.source, *job.owned_key)
+            self._reject(job, RequestOutcome.TURNED_BACK, owner)
+        elif verdict is KeyVerdict.REFUSE:
+            reason = b"it sees fewer candidates than its min_members"
+            self._reject(job, RequestOutcome.REFUSED, reason)
+        return verdict is not KeyVerdict.START
+
     # --- Handlers ---------------------------------------------------------------------
 
     def advance(self, now: float) -> None:
         """Start handlers and let in large requests, as far as the limits allow."""
         while self._changed_queues:
             queue, _ = self._changed_queues.popitem()
-            concurrency = self.concurrency(queue.name)
+            concurrency = self._concurrency_of(queue.name)
             while queue.queued:
                 job = next(iter(queue.queued))
                 if concurrency is None:
@@ -309,12 +397,12 @@ class Serving:
                 elif now >= job.deadline:
                     self._reject(job, RequestOutcome.EXPIRED)
                 elif (
-                    queue.running < concurrency and queue.reply_bytes < MAX_REPLY_BYTES
+                    queue.running >= concurrency or queue.reply_bytes >= MAX_REPLY_BYTES
                 ):
+                    break
+                elif not self._hold_back(job, now):
                     del queue.queued[job]
                     self._start(job)
-                else:
-                    break
             while queue.announced:
                 job = next(iter(queue.announced))
                 if queue.request_bytes + job.size > MAX_LARGE_BYTES:
@@ -327,16 +415,30 @@ class Serving:
         job.queue.running += 1
         payload = b"".join(job.parts)
         job.parts.clear()
-        name = job.queue.name
-        task = Task(name, payload, job.source, job.deadline, job.callers, job.query)
+        task = Task(
+            name=job.queue.name,
+            payload=payload,
+            source=job.source,
+            deadline=job.deadline,
+            callers=job.callers,
+            query=job.query,
+            key=job.key,
+            owner_tags=None if job.owned_key is None else job.owned_key[1],
+        )
         self._running[task] = job
-        self.tasks.append(task)
+        if job.owned_key is not None:
+            self.running_keys[job.owned_key] += 1
+        (self.internal_tasks if job.is_internal else self.tasks).append(task)
 
     def handle_finished(self, finished: TaskFinished) -> None:
         """Send a handler's reply."""
         job = self._running.pop(finished.task)
         queue = job.queue
         queue.running -= 1
+        if job.owned_key is not None:
+            self.running_keys[job.owned_key] -= 1
+            if not self.running_keys[job.owned_key]:
+                del self.running_keys[job.owned_key]
         data = finished.data
         if finished.outcome is not RequestOutcome.OK:
             self._reject(job, finished.outcome, data)
@@ -349,7 +451,8 @@ class Serving:
         elif job.session is None:
             self._end(job)
         else:
-            self._counts["requests.served.ok"] += 1
+            if not job.is_internal:
+                self._counts["requests.served.ok"] += 1
             job.stage = _Stage.REPLYING
             job.reply = data
             job.offset = 0
@@ -378,11 +481,11 @@ class Serving:
         """Refuse the requests that have not started, and all later ones."""
         self._is_draining = True
         for job in list(self._requests.values()):
-            if job.stage in _NOT_STARTED:
+            if job.stage in _NOT_STARTED and not job.is_internal:
                 self._reject(job, RequestOutcome.LEAVING)
 
     def _abandon(self, job: _Job) -> None:
-        if job.stage is not _Stage.REPLYING:
+        if job.stage is not _Stage.REPLYING and not job.is_internal:
             self._counts["requests.served.abandoned"] += 1
         if job.stage is not _Stage.RUNNING:
             self._end(job)
@@ -408,7 +511,7 @@ class Serving:
     def _end(self, job: _Job) -> None:
         queue = job.queue
         queue.jobs -= 1
-        queue.request_bytes -= JOB_BYTES
+        queue.request_bytes -= JOB_BYTES + job.key_bytes
         if job.stage is _Stage.REPLYING:
             queue.reply_bytes -= len(job.reply)
             job.reply = b""
@@ -417,6 +520,7 @@ class Serving:
         else:
             queue.request_bytes -= job.size
             queue.queued.pop(job, None)
+            self._parked.pop(job, None)
             job.parts.clear()
         job.stage = _Stage.ENDED
         if job.session is not None:
@@ -427,7 +531,7 @@ class Serving:
             del self._queues[queue.name]
 
 
-_NOT_STARTED = (_Stage.ANNOUNCED, _Stage.UPLOADING, _Stage.QUEUED)
+_NOT_STARTED = (_Stage.ANNOUNCED, _Stage.UPLOADING, _Stage.PARKED, _Stage.QUEUED)
 
 _COUNTED_AS = {
     RequestOutcome.FAILED: "failed",
@@ -435,7 +539,13 @@ _COUNTED_AS = {
     RequestOutcome.LEAVING: "refused",
     RequestOutcome.EXPIRED: "abandoned",
     RequestOutcome.INTERRUPTED: "failed",
+    RequestOutcome.TURNED_BACK: "turned_back",
 }
+
+
+@lru_cache(maxsize=256)
+def _decode_tags(encoded: bytes) -> Tags:
+    return selector(read_tags(encoded)) if encoded else ()
 
 
 def _no_handler(name: str) -> str:

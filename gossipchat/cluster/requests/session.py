@@ -15,6 +15,8 @@ from gossipchat.cluster.requests.messages import (
     Cancel,
     Item,
     Proceed,
+    Request,
+    key_bytes,
 )
 from gossipchat.cluster.transfers.path import TransferPath
 
@@ -111,4 +113,6 @@ class RequestSession:
 def _content_bytes(item: Item) -> int:
     if isinstance(item, Proceed | Cancel):
         return 0
-    return len(item.data) + 4 * len(getattr(item, "name", ""))
+    if isinstance(item, Request):
+        return len(item.data) + 4 * len(item.name) + key_bytes(item)
+    return len(item.data)

@@ -16,6 +16,7 @@ from twisted.logger import Logger, LogLevel
 from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError, SlowConsumerError
 from gossipchat.base.system.wall_clock import wall_ms
+from gossipchat.cluster.handover.events import Command, News
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import UserEvent
 from gossipchat.cluster.member.requests import OnResult
@@ -30,7 +31,7 @@ from gossipchat.library.child.child_tasks import ChildTasks, WhenResponsive
 from gossipchat.library.child.link import ChildLink
 from gossipchat.library.child.messages import Answer, ErrorRecord, Question
 from gossipchat.library.child.process import check_can_start_child
-from gossipchat.library.keys.member_view import CandidateUpdate, ProgramView
+from gossipchat.library.keys.member_view import ProgramView
 from gossipchat.library.operations import Operations, require_log
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.public_errors import deferred_api
@@ -60,6 +61,7 @@ class ChildMember:
         self.view = ProgramView(self.lifecycle)
         self.events: Watchers[UserEvent] = Watchers()
         self.tasks = ChildTasks(link, self._tell, when_responsive)
+        self.keys = _ChildKeys(link)
         self.operations = cast(Operations, _ForwardedOperations(link, Operations))
         self._log_link = link if options.broadcasts else None
         self._store: ChildStore | None = None
@@ -208,20 +210,14 @@ class ChildMember:
     def _apply_candidates(self, report: messages.CandidatesReport) -> None:
         for name, tags in report.members.items():
             self.view.set_candidate(name, tags)
-        update = CandidateUpdate(
-            members=dict(report.members), was_declared_dead=report.was_declared_dead
-        )
-        self.view.candidates.notify(update)
 
     def _apply_rows(self, report: messages.RowsReport) -> None:
         self._store = self._store or ChildStore(self.lifecycle.reactor)
         self._store.apply(report)
 
     def _handle_missed_news(self, missed: messages.NewsMissed) -> None:
-        # Any key may have been away meanwhile, as after a false verdict.
         members = {**dict.fromkeys(self.view.live_tags()), **missed.candidates}
-        report = messages.CandidatesReport(members, was_declared_dead=True)
-        self._apply_candidates(report)
+        self._apply_candidates(messages.CandidatesReport(members))
         streams: list[Watchers[Any]] = [self.view.changes, self.events]
         for stream in streams:
             stream.notify(SlowConsumerError(ITEMS_DROPPED))
@@ -230,6 +226,18 @@ class ChildMember:
         cursor = self._cursors.get(page.cursor)
         if cursor is not None:
             cursor.deliver(page)
+
+
+class _ChildKeys:
+    """The ``KeySource`` for the child's handover."""
+
+    def __init__(self, link: ChildLink) -> None:
+        self.news: Watchers[News] = Watchers()
+        self._link = link
+        link.handlers[messages.KeyNews] = lambda each: self.news.notify(each.news)
+
+    def send(self, command: Command) -> None:
+        self._link.send(messages.KeyCommand(command))
 
 
 class _ChildCursor:

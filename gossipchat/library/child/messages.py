@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from gossipchat.base import errors
 from gossipchat.base.types import Address, AuthorKey, NodeName
+from gossipchat.cluster.handover.events import Command, News
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.membership.events import Member
 from gossipchat.cluster.requests.events import Call, Task
@@ -212,6 +213,12 @@ class EndTask(_Message):
     data: bytes | None
 
 
+class KeyCommand(_Message):
+    """A command for the handover."""
+
+    command: Command
+
+
 class ProgramPong(_Message):
     """The answer to ``ProgramPing``."""
 
@@ -228,6 +235,7 @@ ToChild = (
     | SubscriptionEnded
     | TakeTask
     | EndTask
+    | KeyCommand
     | ProgramPong
 )
 
@@ -286,7 +294,12 @@ class CandidatesReport(_Message):
     """A ``CandidateUpdate``."""
 
     members: dict[NodeName, dict[str, str] | None]
-    was_declared_dead: bool
+
+
+class KeyNews(_Message):
+    """What the handover has to tell the program."""
+
+    news: News
 
 
 class ChangeReport(_Message):
@@ -351,6 +364,7 @@ ToProgram = (
     | SnapshotsReport
     | RowsReport
     | CandidatesReport
+    | KeyNews
     | ChangeReport
     | EventReport
     | LogReport

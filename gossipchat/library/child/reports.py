@@ -11,6 +11,7 @@ from typing import Any
 from twisted.logger import LogEvent, LogLevel, formatEvent
 
 from gossipchat.base.types import NodeName
+from gossipchat.cluster.handover.events import KeysGranted, News, ViewCurrent
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.member.async_utils import CoalescedCall
 from gossipchat.cluster.membership.events import Member
@@ -54,6 +55,8 @@ class Reporter:
         self._queue: list[ToProgram] = []
         self._stage: messages.StageReport | None = None
         self._snapshots: dict[NodeName, Member | None] = {}
+        self._key_states: dict[int | None, News] = {}
+        """The latest grants of each subscription, and the latest ``ViewCurrent``."""
         self._table: Table | None = None
         self._changed_keys: dict[str, None] = {}
         self._have_runs_changed = False
@@ -67,6 +70,7 @@ class Reporter:
             signal.wait().addBoth(lambda _: self._note_stage())
         member.view.snapshots.add(self._note_snapshot)
         member.view.candidates.add(self._send_candidates)
+        member.keys.news.add(self._send_key_news)
         member.view.changes.add(lambda each: self.send(messages.ChangeReport(each)))
         member.events.add(lambda each: self.send(messages.EventReport(each)))
 
@@ -120,6 +124,7 @@ class Reporter:
             live_tags = self._member.view.live_tags()
             tags = {name: dict(each) for name, each in live_tags.items()}
             self.send(messages.NewsMissed(tags))
+        self._send_key_states()
         self._flushing.schedule(0)
 
     def stopProducing(self) -> None:
@@ -171,9 +176,24 @@ class Reporter:
         self._flushing.schedule(0)
 
     def _send_candidates(self, update: CandidateUpdate) -> None:
-        if update.members or update.was_declared_dead:
-            members = {name: _copy(tags) for name, tags in update.members.items()}
-            self.send(messages.CandidatesReport(members, update.was_declared_dead))
+        if update:
+            members = {name: _copy(tags) for name, tags in update.items()}
+            self.send(messages.CandidatesReport(members))
+
+    def _send_key_news(self, news: News) -> None:
+        if isinstance(news, ViewCurrent | KeysGranted):
+            subject = None if isinstance(news, ViewCurrent) else news.subscription
+            self._key_states[subject] = news
+            if not self._is_paused:
+                self._send_key_states()
+        else:
+            # The program gets an item only when it has finished with the last.
+            self._send_key_states()
+            self.send(messages.KeyNews(news))
+
+    def _send_key_states(self) -> None:
+        while self._key_states:
+            self.send(messages.KeyNews(self._key_states.popitem()[1]))
 
     # --- Writing ----------------------------------------------------------------------
 
@@ -184,9 +204,10 @@ class Reporter:
         if self._snapshots and (queue or not self._is_paused):
             self._write(messages.SnapshotsReport(self._snapshots), is_news=True)
             self._snapshots = {}
-        # A call's result may depend on the rows, as that of ``put`` does.
-        has_answer = any(isinstance(each, messages.Answer) for each in queue)
-        if self._table is not None and (has_answer or not self._is_paused):
+        # A call's result may depend on the rows, and a program loads the keys it gains.
+        kinds = (messages.Answer, messages.KeyNews)
+        needs_rows = any(isinstance(each, kinds) for each in queue)
+        if self._table is not None and (needs_rows or not self._is_paused):
             self._write_rows(self._table)
         for message in queue:
             self._write(message, is_news=isinstance(message, _NEWS))

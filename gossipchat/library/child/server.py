@@ -155,6 +155,7 @@ class _Server:
             messages.SubscriptionEnded: self._report_subscription,
             messages.TakeTask: self._offers.handle_take,
             messages.EndTask: self._offers.handle_end,
+            messages.KeyCommand: lambda each: self._member.keys.send(each.command),
             messages.ProgramPong: self._offers.handle_pong,
         }
         observer: Any = partial(self._reporter.send_log, least=level)

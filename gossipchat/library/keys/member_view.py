@@ -1,10 +1,11 @@
 """The member list as a program sees it, and the owners of keys that follow from it."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from functools import partial
+from math import inf
 from typing import Any
 
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
@@ -28,19 +29,22 @@ from gossipchat.cluster.membership.events import (
     Status,
 )
 from gossipchat.cluster.membership.member_list import MembersChanged
+from gossipchat.cluster.requests.events import Tags, selector
 from gossipchat.library.keys.owners import Owners
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.public_errors import from_library
 from gossipchat.library.stages import BaseLifecycle, LifeStage
 
+CandidateUpdate = dict[NodeName, Mapping[str, str] | None]
+"""The tags of each member that has changed, or None if it is not live."""
 
-class CandidateUpdate(Struct, kw_only=True):
-    """What one input has changed about the members that can own keys."""
 
-    members: dict[NodeName, Mapping[str, str] | None] = field(default_factory=dict)
-    """The tags of each member that changed, or None if it is not live."""
-    was_declared_dead: bool = False
-    """Whether the local member has learned that others had declared it dead."""
+class Grants(Struct):
+    """The keys that one subscription follows, and those that the member holds."""
+
+    tags: Tags
+    keys: Container[bytes]
+    granted: frozenset[bytes] = frozenset()
 
 
 class ProgramView:
@@ -51,20 +55,19 @@ class ProgramView:
 
     Attributes:
         changes: Notified of each change, once those three methods reflect it.
-        candidates: Notified whenever ``owns`` may have changed, up to the shutdown.
+        grants: The keys of each subscription to ownership, by its number.
+        current_until: When the tables count as out of date, on the reactor's clock. A
+            running member keeps raising this.
     """
 
     def __init__(self, lifecycle: BaseLifecycle[Any]) -> None:
         self.changes: Watchers[Change] = Watchers()
-        self.candidates: Watchers[CandidateUpdate] = Watchers()
+        self.grants: dict[int, Grants] = {}
+        self.current_until = -inf
         self._lifecycle = lifecycle
         self._owners = Owners()
         self._members: dict[NodeName, Member] = {}
         """A snapshot of each member, which a change replaces as a whole."""
-        for stage in (lifecycle.started, lifecycle.joined, lifecycle.stopping):
-            stage.wait().addCallbacks(
-                lambda _: self.candidates.notify(CandidateUpdate()), lambda _: None
-            )
 
     def members(self) -> list[Member]:
         """Return all known members, sorted by name."""
@@ -98,13 +101,24 @@ class ProgramView:
         raise from_library(RefusedError(problem))
 
     def owns(self, key: bytes, tags: Mapping[str, str], min_members: int) -> bool:
-        """Return whether the local member has joined, and is a key's owner."""
+        """Return whether the local member owns a key, and holds it if it follows it."""
         name = self.working_name()
-        if name is not None:
-            return self._owners.is_owner(name, key, tags, min_members)
-        if self._lifecycle.stage is LifeStage.NEW:
-            raise UsageError("this Cluster has not been started")
-        return False
+        if name is None:
+            if self._lifecycle.stage is LifeStage.NEW:
+                raise UsageError("this Cluster has not been started")
+            return False
+        # After a pause, the program can get here before the reactor has had a turn.
+        is_stale = self._lifecycle.reactor.seconds() >= self.current_until
+        if is_stale and self._owners.count(tags) > 1:
+            return False
+        if not self._owners.is_owner(name, key, tags, min_members):
+            return False
+        return not self.grants or self._is_granted(key, selector(tags))
+
+    def _is_granted(self, key: bytes, tags: Tags) -> bool:
+        grants = self.grants.copy().values()
+        following = [each for each in grants if each.tags == tags and key in each.keys]
+        return not following or any(key in each.granted for each in following)
 
     def working_name(self) -> NodeName | None:
         """Return the local member's name, or None while it takes no work."""
@@ -138,6 +152,7 @@ class FollowingView(ProgramView):
 
     Attributes:
         snapshots: Notified with the arguments of each ``set_snapshot``.
+        candidates: Notified with those of each ``set_candidate``, once per input.
     """
 
     _lifecycle: Lifecycle
@@ -145,12 +160,13 @@ class FollowingView(ProgramView):
     def __init__(self, lifecycle: Lifecycle) -> None:
         super().__init__(lifecycle)
         self.snapshots: Watchers[tuple[NodeName, Member | None]] = Watchers()
+        self.candidates: Watchers[CandidateUpdate] = Watchers()
         self._tracker = ChangeTracker(self._handle_change)
         self._revised: set[NodeName] = set()
         """The members whose snapshots have an old incarnation or round-trip time."""
         self._new_changes: list[Change] = []
         """The changes of the report that is being applied."""
-        self._candidate_update = CandidateUpdate()
+        self._candidate_update: CandidateUpdate = {}
         """What that report has changed in ``_owners``."""
         self._held_changes: list[Change] = []
         """Changes to other members that are reported once this member has joined."""
@@ -185,7 +201,7 @@ class FollowingView(ProgramView):
         new_changes = self._new_changes
         self._new_changes = []
         update = self._candidate_update
-        self._candidate_update = CandidateUpdate()
+        self._candidate_update = {}
         self.candidates.notify(update)
         self._report(new_changes)
 
@@ -208,7 +224,6 @@ class FollowingView(ProgramView):
                 self._take_snapshot(local, name)
                 self._tracker.member_forgotten(name)
             case DeclaredDead():
-                self._candidate_update.was_declared_dead = True
                 self._new_changes += self._own_change(local, ChangeKind.DECLARED_DEAD)
             case NameChanged(previous_name=previous_name):
                 self._take_snapshot(local, local.name)
@@ -219,7 +234,7 @@ class FollowingView(ProgramView):
                 self._new_changes += self._own_change(local, ChangeKind.RENAMED)
 
     def _set_candidate(self, name: NodeName, tags: Mapping[str, str] | None) -> None:
-        self._candidate_update.members[name] = tags
+        self._candidate_update[name] = tags
         self.set_candidate(name, tags)
 
     def _take_snapshot(self, local: RunningMember, name: NodeName) -> None:

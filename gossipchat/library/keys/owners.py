@@ -89,6 +89,10 @@ class Owners:
         """Return the tags of every member."""
         return {name: member.tags for name, member in self._members.copy().items()}
 
+    def count(self, tags: Mapping[str, str]) -> int:
+        """Return the number of members that have the tags."""
+        return len(self._select((tuple(tags.items()), None)))
+
     def owner(
         self, key: bytes, tags: Mapping[str, str], *, without: NodeName | None = None
     ) -> NodeName | None:

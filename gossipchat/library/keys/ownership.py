@@ -1,160 +1,338 @@
-"""Tell one reader which keys its member gains and loses, at that reader's pace."""
+"""
+Tell a program which keys its member gains and loses, and the member when it is done.
 
-from collections.abc import Callable, Iterable
-from functools import partial
-from typing import Any, Generic
+The member decides what each item is (see ``gossipchat.cluster.handover``), and gives
+the next one only when the program has finished with the last.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import copy_context
+from inspect import isawaitable
+from itertools import count
+from threading import current_thread
+from typing import Any, Generic, Protocol, TypeVar
 
 from msgspec import Struct
 
-from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, Watchers
-from gossipchat.library.keys.followed_keys import FollowedKeys, Key
-from gossipchat.library.keys.member_view import CandidateUpdate, ProgramView
+from gossipchat.cluster.handover import events
+from gossipchat.cluster.member.async_utils import Signal, Unsubscribe, Watchers
+from gossipchat.cluster.requests.events import Tags
+from gossipchat.library.keys.hashing import encode_key
+from gossipchat.library.keys.member_view import Grants, ProgramView
+from gossipchat.library.keys.readers import Turn
 from gossipchat.library.stages import BaseLifecycle
+from gossipchat.library.subscriptions import log_exception_of
+from gossipchat.library.threads.futures import LockFreeFuture
+
+Key = TypeVar("Key", bound=str | bytes)
 
 
 class OwnershipChange(Struct, Generic[Key], frozen=True):
     """
-    A change to the keys that this member owns. No key is in both sets.
+    A change to the keys that this member owns. No key is both gained and lost.
 
     Attributes:
         gained: The keys that it has begun to own, as the program gave them.
         lost: The keys that it has stopped owning.
+        taken: Those of ``lost`` that another member may have gained already, so that it
+            is too late to save them.
     """
 
     gained: frozenset[Key]
     lost: frozenset[Key]
+    taken: frozenset[Key] = frozenset()
 
 
-class UnreadChanges(Generic[Key]):
+class KeySource(Protocol):
+    """The member's side of the subscriptions."""
+
+    @property
+    def news(self) -> Watchers[events.News]:
+        """Notified on the reactor with what the program has to know."""
+
+    def send(self, command: events.Command) -> None:
+        """Pass on a command. Any thread may call this."""
+
+
+class OwnershipWatches:
     """
-    Any number of changes to the owned keys, merged into at most two after the first.
-
-    A key that was lost and regained is still reported as both, because another member
-    may have worked on it. One that was gained and lost again is not reported.
-    """
-
-    def __init__(self, owned: Iterable[Key]) -> None:
-        self._first: frozenset[Key] | None = frozenset(owned)
-        self._gained: set[Key] = set()
-        self._lost: set[Key] = set()
-
-    def __bool__(self) -> bool:
-        return self._first is not None or bool(self._gained or self._lost)
-
-    def add(self, *, gained: set[Key], lost: set[Key]) -> None:
-        """Record that some keys were lost, and that some were then gained."""
-        self._lost |= lost - self._gained
-        self._gained -= lost
-        self._gained |= gained
-
-    def take(self) -> OwnershipChange[Key]:
-        """Remove and return the next change."""
-        if self._first is not None:
-            first = OwnershipChange(gained=self._first, lost=frozenset())
-            self._first = None
-            return first
-        change = OwnershipChange(
-            gained=frozenset(self._gained - self._lost), lost=frozenset(self._lost)
-        )
-        self._gained &= self._lost
-        self._lost = set()
-        return change
-
-
-class OwnershipWatch(Generic[Key]):
-    """
-    Give one reader the keys that are owned now, and then their changes.
-
-    The keys are brought up to date at each change of the member list, whether or not
-    the reader is ready.
+    A program's subscriptions to ownership.
 
     Args:
-        keys: The keys to follow, which no other watch may update.
-        view: The member list.
+        source: The member's side.
+        view: Learns which keys ``owns`` must confirm.
         lifecycle: The member's lifecycle.
         call_soon: Calls a function on the reactor.
     """
 
     def __init__(
         self,
-        keys: FollowedKeys[Key],
+        source: KeySource,
         view: ProgramView,
         lifecycle: BaseLifecycle[Any],
         call_soon: Callable[[Callable[[], None]], None],
     ) -> None:
-        self._keys = keys
+        self.send = source.send
+        self.lifecycle = lifecycle
+        self.call_soon = call_soon
         self._view = view
-        self._lifecycle = lifecycle
-        self._call_soon = call_soon
-        self._readers: Watchers[OwnershipChange[Key]] = Watchers()
-        self._unread: UnreadChanges[Key] | None = None
-        """None until the member has started."""
-        self._delivery: CoalescedCall | None = None
-        self._is_wanted = False
-        self._is_delivering = False
+        self._numbers = count()
+        self._open: dict[int, OwnershipWatch[Any]] = {}
+        source.news.add(self._handle)
+        # This precedes the iterators and the callbacks, which end with the same notice.
+        lifecycle.stop_notice.watch(self._close_all)
 
-    def add(self, reader: Callable[[OwnershipChange[Key]], None]) -> Unsubscribe:
+    def open(self, watch: OwnershipWatch[Any]) -> int:
+        """Register a subscription, and return its number."""
+        number = next(self._numbers)
+        self._open[number] = watch
+        self._view.grants[number] = watch.grants
+        return number
+
+    def forget(self, number: int) -> None:
+        """Release a subscription's keys at once."""
+        self._view.grants.pop(number, None)
+        if self._open.pop(number, None) is not None:
+            self.send(events.Unfollow(number))
+
+    def release_unread(self, *, is_blocking: bool) -> None:
+        """
+        Before a leave, give up the subscriptions that could not finish with a loss.
+
+        Args:
+            is_blocking: Whether the caller's thread will do nothing else meanwhile.
+        """
+        for watch in self._open.copy().values():
+            turn = watch.turn
+            is_own = turn is not None and not turn.is_over and turn.is_callers
+            is_blocked = is_blocking and watch.is_read_on_this_thread()
+            if is_own or is_blocked or not watch.has_reader():
+                self.call_soon(watch.close)
+
+    def read_on_this_thread(self) -> list[OwnershipWatch[Any]]:
+        """Return the subscriptions whose readers need the caller's thread."""
+        watches = self._open.copy().values()
+        return [w for w in watches if w.has_reader() and w.is_read_on_this_thread()]
+
+    def _handle(self, news: events.News) -> None:
+        if isinstance(news, events.ViewCurrent):
+            self._view.current_until = news.until
+        elif (watch := self._open.get(news.subscription)) is not None:
+            watch.handle(news)
+
+    def _close_all(self) -> None:
+        for watch in self._open.copy().values():
+            watch.close()
+
+
+class OwnershipWatch(Watchers[OwnershipChange[Key]]):
+    """
+    One subscription, which begins when its only reader is added.
+
+    It is also the ``ReadObserver`` of an iterator.
+
+    Attributes:
+        grants: What ``owns`` needs to know.
+        turn: The reader's latest turn.
+        ended: Fires after the last item.
+    """
+
+    def __init__(
+        self,
+        watches: OwnershipWatches,
+        keys: Iterable[Key],
+        tags: Tags,
+        min_members: int,
+    ) -> None:
+        super().__init__(on_empty=lambda: watches.forget(self._number))
+        self._keys: dict[bytes, list[Key]] = {}
+        """The keys as the program gave them. It can have given one in two ways."""
+        for key in keys:
+            self._keys.setdefault(encode_key(key), []).append(key)
+        self.grants = Grants(tags, self._keys)
+        self.turn: Turn | None = None
+        self.ended: Signal[None] = Signal()
+        self._watches = watches
+        self._min_members = min_members
+        self._held: set[bytes] | None = None
+        """The keys that the program has been given, or None before the first item."""
+        self._unread: deque[frozenset[bytes]] = deque()
+        """The keys of each item that the reader has yet to take."""
+        self._taken_count = 0
+
+    def add(self, watcher: Callable[[OwnershipChange[Key]], None]) -> Unsubscribe:
         """Set the function that receives the changes. Any thread may call this."""
-        stop_reading = self._readers.add(reader)
-        stop_following = self._view.candidates.add(self._update)
-        self._call_soon(partial(self._update, CandidateUpdate()))
-
-        def unsubscribe() -> None:
-            stop_following()
-            stop_reading()
-
+        unsubscribe = super().add(watcher)
+        watches = self._watches
+        self._number = watches.open(self)
+        keys = tuple(self._keys)
+        watches.send(
+            events.Follow(self._number, keys, self.grants.tags, self._min_members)
+        )
+        if watches.lifecycle.stop_notice.is_given:
+            self.close()
         return unsubscribe
 
-    def request_more(self) -> None:
-        """Pass on one change as soon as there is one. Call this on the reactor."""
-        self._is_wanted = True
-        self._schedule()
+    def has_reader(self) -> bool:
+        """Return whether anything will finish with the next item."""
+        return self.turn is not None and not self.turn.is_abandoned
+
+    def is_read_on_this_thread(self) -> bool:
+        """Return whether the reader needs the caller's thread."""
+        return self.turn is not None and self.turn.thread is current_thread()
+
+    # --- On the reactor ---------------------------------------------------------------
+
+    def handle(
+        self, news: events.KeysMoved | events.KeysGranted | events.FollowEnded
+    ) -> None:
+        """Act on the member's news."""
+        if isinstance(news, events.KeysGranted):
+            self.grants.granted = news.keys
+        elif isinstance(news, events.KeysMoved):
+            self._give(news)
+        else:
+            self.close()
 
     def finish(self, on_finished: Callable[[], None]) -> None:
-        """Pass on the last changes of a draining member, and then call a function."""
-        self._update(CandidateUpdate())
-        on_finished()
+        """Call a function after the last item of a draining member."""
+        self.ended.wait().addCallback(lambda _: on_finished())
 
-    @property
-    def _is_over(self) -> bool:
-        """Whether the member will never own a key again."""
-        return self._lifecycle.is_draining or self._lifecycle.is_stopping
+    def close(self) -> None:
+        """Stop waiting for the reader, and let it lose whatever it still has."""
+        self._watches.forget(self._number)
+        if self._held is None:
+            self._give(events.KeysMoved(self._number))
+        elif self._held:
+            keys = frozenset(self._held)
+            self._give(events.KeysMoved(self._number, lost=keys, taken=keys))
+        self.ended.fire(None)
 
-    def _update(self, update: CandidateUpdate) -> None:
-        own_name = self._view.working_name()
-        if self._unread is not None:
-            gained, lost = self._keys.update(own_name, update.members)
-            self._unread.add(gained=gained, lost=lost)
-            if update.was_declared_dead:
-                # The member's own list never showed it, but others took all its keys.
-                self._unread.add(gained=self._keys.owned, lost=self._keys.owned)
-        elif self._lifecycle.started.has_fired:
-            self._keys.update(own_name, self._view.live_tags())
-            self._unread = UnreadChanges(self._keys.owned)
-        self._schedule()
+    def _give(self, item: events.KeysMoved) -> None:
+        self._held = ((self._held or set()) - item.lost) | item.gained
+        self._unread.append(item.gained | item.lost)
+        change = OwnershipChange(
+            gained=self._as_given(item.gained),
+            lost=self._as_given(item.lost),
+            taken=self._as_given(item.taken),
+        )
+        self.notify(change)
 
-    def _schedule(self) -> None:
-        if not self._unread:
-            return
-        if self._is_over:
-            # The subscription may end before the reader asks again.
-            self._deliver()
-        elif self._is_wanted:
-            # The first call must not come before ``subscribe_ownership`` has returned.
-            if self._delivery is None:
-                self._delivery = CoalescedCall(self._lifecycle.reactor, self._deliver)
-            self._delivery.schedule(0)
+    def _as_given(self, keys: Iterable[bytes]) -> frozenset[Key]:
+        return frozenset(given for key in keys for given in self._keys[key])
 
-    def _deliver(self) -> None:
-        if self._delivery is not None:
-            self._delivery.cancel()
-        # On the reactor, a reader that stops the member gets here from its own call.
-        if self._is_delivering:
-            return
-        self._is_delivering = True
-        may_deliver = self._is_wanted
-        while self._unread and (may_deliver or self._is_over):
-            may_deliver = False
-            self._is_wanted = False
-            self._readers.notify(self._unread.take())
-        self._is_delivering = False
+    # --- On the reader's thread -------------------------------------------------------
+
+    def asked(self) -> None:
+        """Note that the reader has finished with its items, and wants the next."""
+        turn = self.turn
+        if turn is None or turn.keys is not None or turn.is_abandoned:
+            self._begin_turn()
+            self._request_item()
+
+    def waits(self, waiter: LockFreeFuture[None]) -> None:
+        """Note that the reader has begun a wait, which it may cancel."""
+        if self.turn is not None:
+            self.turn.waiter = waiter
+
+    def took(self) -> None:
+        """Note that the reader has taken an item."""
+        self._taken_count += 1
+        if self.turn is not None:
+            self.turn.keys = self._unread.popleft()
+
+    def _begin_turn(self) -> None:
+        previous = self.turn
+        self.turn = Turn(self._watches.lifecycle, self.grants.tags)
+        if previous is not None:
+            previous.is_over = True
+
+    def _request_item(self) -> None:
+        if not self.ended.has_fired:
+            self._watches.send(events.ItemsFinished(self._number, self._taken_count))
+
+
+class CallbackHost(Protocol):
+    """Where a kind of cluster runs its callbacks."""
+
+    def _can_call_back(self) -> bool:
+        """Return whether a callback that is due would still run."""
+
+    def _calls_back_here(self) -> bool:
+        """Return whether the callbacks need the caller's thread."""
+
+    def _await(
+        self,
+        awaitable: Awaitable[object],
+        on_end: Callable[[BaseException | None], None],
+    ) -> None:
+        """Await a callback's result, and pass its exception or None to a function."""
+
+
+class CallbackWatch(OwnershipWatch[Key]):
+    """A subscription whose reader is one of the program's functions."""
+
+    def __init__(
+        self,
+        watches: OwnershipWatches,
+        keys: Iterable[Key],
+        tags: Tags,
+        min_members: int,
+        callback: Callable[[OwnershipChange[Key]], object],
+        host: CallbackHost,
+    ) -> None:
+        super().__init__(watches, keys, tags, min_members)
+        self._callback = callback
+        self._host = host
+        self._changes: deque[OwnershipChange[Key]] = deque()
+        """The change that the callback is working on, and perhaps the last loss."""
+
+    def add(self, watcher: Callable[[OwnershipChange[Key]], None]) -> Unsubscribe:
+        """Set the function that gets the changes to ``call``, and ask for the first."""
+        unsubscribe = super().add(watcher)
+        self._request_item()
+        return unsubscribe
+
+    def has_reader(self) -> bool:
+        """Return whether the callback can still be called."""
+        return self._host._can_call_back()
+
+    def is_read_on_this_thread(self) -> bool:
+        """Return whether the callback needs the caller's thread."""
+        return self._host._calls_back_here()
+
+    def call(self, change: OwnershipChange[Key]) -> None:
+        """Call the callback, once it has finished with the previous change."""
+        self._changes.append(change)
+        if len(self._changes) == 1:
+            copy_context().run(self._call_next)
+
+    def _call_next(self) -> None:
+        self._begin_turn()
+        self.took()
+        try:
+            result = self._callback(self._changes[0])
+            if isawaitable(result):
+                self._host._await(result, self._end_call)
+                return
+        except BaseException as exc:
+            is_exit = not isinstance(exc, Exception)
+            self._end_call(None if is_exit else exc)
+            if is_exit:
+                raise
+        else:
+            self._end_call(None)
+
+    def _end_call(self, error: BaseException | None) -> None:
+        if error is not None:
+            log_exception_of(self._callback, error)
+        if self.turn is not None:
+            self.turn.is_over = True
+        self._changes.popleft()
+        self._request_item()
+        is_subscribed = len(self) > 0
+        if self._changes and is_subscribed:
+            copy_context().run(self._call_next)

@@ -16,6 +16,7 @@ from threading import enumerate as all_threads
 from typing import Protocol
 
 from gossipchat.library.threads.exit_status import is_multiprocessing_worker
+from gossipchat.library.threads.futures import LockFreeFuture
 
 EXIT_TIMEOUT = 7.5
 """Maximum seconds beyond its ``grace`` that the program's exit waits for a member."""
@@ -26,6 +27,8 @@ class RegisteredThread(Protocol):
 
     drain: Callable[[], object]
     end_waits: Callable[[], object]
+    await_own_readers: Callable[[], LockFreeFuture[object] | None]
+    request_leave: Callable[[], object]
     grace: float
 
     def pause(self, resume: Event) -> None:
@@ -33,9 +36,6 @@ class RegisteredThread(Protocol):
 
     def release_inherited_files(self) -> None:
         """In a forked child, drop its copies of the member's sockets and locks."""
-
-    def request_leave(self) -> None:
-        """Make the member begin to leave the cluster."""
 
     def join(self, timeout: float) -> None:
         """Wait up to the given number of seconds for the thread to end."""
@@ -59,6 +59,11 @@ class _Registry:
             thread.drain()
             if ends_waits:
                 thread.end_waits()
+
+    def await_own_readers(self) -> LockFreeFuture[object] | None:
+        """Return the first member's wait for the readers on the caller's thread."""
+        waits = (thread.await_own_readers() for thread in self.running())
+        return next(filter(None, waits), None)
 
     def longest_grace(self) -> float:
         """Return the longest ``grace`` among the running members."""

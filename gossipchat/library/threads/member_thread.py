@@ -43,8 +43,10 @@ class MemberThread:
     Args:
         drain: Makes the member give up its keys. It is called in a signal handler.
         end_waits: Then ends the program's iterators, and its waits in ``gone``.
-        leave: Makes the member leave, and then calls ``finish``. It is called on the
-            thread if the member is still running when the program exits.
+        await_own_readers: Returns a future for the end of the ownership subscriptions
+            that the caller's thread reads, or None if there are none.
+        request_leave: Makes the member begin to leave, and then call ``finish``. It is
+            called if the member is still running when the program exits.
         open_files: Returns the member's descriptors, other than sockets, that a child
             process must not keep.
         grace: The member's argument of that name.
@@ -54,7 +56,8 @@ class MemberThread:
         self,
         drain: Callable[[], object],
         end_waits: Callable[[], object],
-        leave: Callable[[], object],
+        await_own_readers: Callable[[], LockFreeFuture[object] | None],
+        request_leave: Callable[[], object],
         open_files: Callable[[], Iterable[int]],
         grace: float,
     ) -> None:
@@ -62,8 +65,9 @@ class MemberThread:
         """The reactor, or None before ``start``."""
         self.drain = drain
         self.end_waits = end_waits
+        self.await_own_readers = await_own_readers
+        self.request_leave = request_leave
         self.grace = grace
-        self._leave = leave
         self._open_files = open_files
         self._thread: Thread | None = None
         self._pid: int | None = None
@@ -195,10 +199,6 @@ class MemberThread:
         for descriptor in (*sockets, *self._open_files()):
             os.dup2(null, descriptor, inheritable=False)
         os.close(null)
-
-    def request_leave(self) -> None:
-        """Make the member begin to leave the cluster."""
-        self.submit(self._leave)
 
     def join(self, timeout: float) -> None:
         """Wait up to the given number of seconds for the thread to end."""

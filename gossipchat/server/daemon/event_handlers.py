@@ -169,6 +169,8 @@ class EventHandlers:
             finished = TaskFinished(request, RequestOutcome.EXPIRED)
         elif self._node.is_leaving:
             finished = TaskFinished(request, RequestOutcome.LEAVING)
+        elif self._node.requests.has_lost_key(request):
+            finished = TaskFinished(request, RequestOutcome.TURNED_BACK)
         elif handler is None:
             finished = TaskFinished(
                 request, RequestOutcome.REFUSED, b"its handler was removed"
@@ -180,10 +182,12 @@ class EventHandlers:
     async def _run_for_request(
         self, command: str, request: Task, remaining: float
     ) -> TaskFinished:
-        variables = (
+        variables: tuple[tuple[str, str], ...] = (
             ("QUERY_NAME", request.name),
             ("QUERY_REMAINING", f"{remaining:.3f}"),
         )
+        if request.key is not None:
+            variables += (("QUERY_KEY", request.key.decode(errors="surrogateescape")),)
         event = HandlerEvent("query", b"", request.name, variables, request=request)
         process = RequestProcess(self._reactor, request.payload)
         failure = await self._spawn(command, event, process)

@@ -21,6 +21,7 @@ from gossipchat import __version__
 from gossipchat.base.status import NodeStatus, TeamStatus
 from gossipchat.base.usage import DURATION_BOUNDS, DurationHistogram
 from gossipchat.base.warnings import SEVERITIES
+from gossipchat.cluster.handover.events import OVERDUE_COUNTER
 
 PREFIX = "gossipchat_"
 
@@ -190,12 +191,17 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "outcome",
             {outcome: self._count(f"requests.sent.{outcome}") for outcome in sent},
         )
-        served = ("ok", "refused", "failed", "abandoned")
+        served = ("ok", "refused", "failed", "abandoned", "turned_back")
         yield _labeled(
             "requests_served_total",
             "Requests that this node has received, by how they ended.",
             "outcome",
             {outcome: self._count(f"requests.served.{outcome}") for outcome in served},
+        )
+        yield _single(
+            "grace_exceeded_total",
+            "Waits for handlers, callbacks or a handover that ran out of grace.",
+            self._count(OVERDUE_COUNTER),
         )
 
     def _team_metrics(self, team: TeamStatus) -> Iterator[Metric]:

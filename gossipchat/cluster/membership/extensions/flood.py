@@ -184,6 +184,21 @@ def send_records(
     return [SendOverLinks(_build_frame(records), to=(peer,))] if records else []
 
 
+def share_records(
+    state: MembershipState, to: NodeName, about: Iterable[NodeName]
+) -> list[Effect]:
+    """Send a member one packet for each record, with any leave intent."""
+    recipient = state.members.get(to)
+    if recipient is None or recipient is state.local:
+        return []
+    packets: list[Effect] = []
+    for member in state.members.named(about):
+        if member.state is State.ALIVE and not state.is_unconfirmed(member):
+            intents = [member.leave_intent()] if member.is_leaving else []
+            packets.append(recipient.packet(member.as_alive(), *intents))
+    return packets
+
+
 def _needs_gossip(state: MembershipState) -> bool:
     """Return whether there are Serf agents, or this node has no link to rely on."""
     if state.members.agents:

@@ -49,7 +49,7 @@ from gossipchat.cluster.wire.memberlist import (
     PushPull,
     State,
 )
-from gossipchat.cluster.wire.serf import EVENT_SLOTS
+from gossipchat.cluster.wire.serf import EVENT_SLOTS, SerfState, decode_as
 
 SCALE_THRESHOLD = 32
 """Cluster size above which the push/pull interval is scaled up, as in memberlist."""
@@ -216,7 +216,11 @@ def handle_join_response(
     elif not state.work.has_room(_estimate_size(response)):
         reason = f"this node is {BUSY}; try again shortly"
     else:
-        joined = events.Joined(address=seed, members=len(response.nodes))
+        joined = events.Joined(
+            address=seed,
+            members=len(response.nodes),
+            is_name_reused=_is_name_reused(state, response),
+        )
         rival = _find_rival(state, response, now)
         if rival is not None:
             state.names.claimed_at = now
@@ -241,6 +245,17 @@ def handle_follow_up_response(
     """Merge a follow-up push/pull, and schedule another if it added any members."""
     repeat = partial(_schedule_follow_up, state, state.members.count)
     return merge(state, response, now, then=repeat, sent_after=stream.opened_at)
+
+
+def _is_name_reused(state: MembershipState, response: PushPull) -> bool:
+    local = state.local
+    for node in response.nodes:
+        if node.name == local.name:
+            key = verified_key(node.meta, node.name, state.label)
+            return (node.address, key) != (local.address, local.key)
+    # Only Serf's state has the members that have been gone for a while.
+    theirs = decode_as(SerfState, response.user_state)
+    return theirs is not None and local.name in theirs.status_ltimes
 
 
 def _find_rival(state: MembershipState, response: PushPull, now: float) -> Alive | None:

@@ -1,12 +1,10 @@
 """Test the bookkeeping behind ``ownership()`` against ``owns()``, and what it costs."""
 
-from collections import Counter
 from random import Random
 
 from gossipchat import NodeName
-from gossipchat.library.keys.followed_keys import FollowedKeys
+from gossipchat.cluster.handover.followed_keys import FollowedKeys
 from gossipchat.library.keys.owners import Owners
-from gossipchat.library.keys.ownership import UnreadChanges
 
 KEYS = [b"job-%d" % number for number in range(1000)]
 WORKER = {"role": "worker"}
@@ -45,7 +43,7 @@ def test_keys_follow_owns_through_joins_departures_tags_and_renames() -> None:
             before = after
 
 
-def among_workers() -> FollowedKeys[bytes]:
+def among_workers() -> FollowedKeys:
     followed = FollowedKeys(KEYS, WORKER, min_members=1)
     followed.update(NAMES[0], dict.fromkeys(NAMES, WORKER))
     followed.comparisons = 0
@@ -78,31 +76,3 @@ def test_departure_of_the_oldest_candidates_does_not_search_for_most_keys() -> N
         followed.comparisons = 0
         followed.update(NAMES[0], {name: None})
         assert followed.comparisons < len(KEYS) / 2
-
-
-def test_reader_at_any_pace_learns_of_every_absence_in_at_most_two_changes() -> None:
-    rng = Random(0)
-    keys = KEYS[:8]
-    owned = set(keys[:4])
-    unread = UnreadChanges(owned)
-    believed = set(unread.take().gained)
-    assert believed == owned
-    for _ in range(300):
-        were_away: set[bytes] = set()
-        for _ in range(rng.randrange(6)):
-            moved = set(rng.sample(keys, 2))
-            unread.add(gained=moved - owned, lost=moved & owned)
-            owned ^= moved
-            were_away |= believed - owned
-
-        changes = [unread.take() for _ in range(2) if unread]
-
-        assert not unread
-        losses = Counter(key for change in changes for key in change.lost)
-        assert losses == Counter(were_away)
-        for change in changes:
-            assert change.gained or change.lost
-            assert change.lost <= believed
-            assert not change.gained & believed
-            believed = believed - change.lost | change.gained
-        assert believed == owned
