@@ -101,6 +101,7 @@ from testbed.simulator.cpu import Cpu
 from testbed.simulator.disk import SimulatedDisk, StoredRules
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
+from testbed.simulator.handover import SimulatedKeys
 from testbed.simulator.host import Host, Process, Reply, Traffic
 from testbed.simulator.joining import SimulatedJoins
 from testbed.simulator.key_value import SimulatedStore
@@ -244,6 +245,8 @@ class SimulatedCluster:
         self.label = label
         self.membership_only = False
         self.kv_config: KvConfig | None = None
+        self.grace: float | None = None
+        """The ``grace`` of the nodes that start, or None for nodes without handover."""
 
         self.network = network or Network(Scheduler(seed), conditions)
         self.scheduler = self.network.scheduler
@@ -693,6 +696,7 @@ class SimulatedNode(Process):
         self.files = SimulatedFiles(self, cluster.links)
         self.requests = SimulatedRequests(self)
         self.store = SimulatedStore(self)
+        self.keys = SimulatedKeys(self)
         self.joins = SimulatedJoins(self, self.cluster.seed)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
@@ -755,6 +759,7 @@ class SimulatedNode(Process):
             **self.files.handlers,
             **self.requests.effect_handlers,
             **self.store.handlers,
+            **self.keys.handlers,
         }
 
     def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
@@ -879,6 +884,8 @@ class SimulatedNode(Process):
         self.joins = SimulatedJoins(self, self.cluster.seed)
         if self.cluster.kv_config is not None and team is None:
             self.store.start(peer, self.cluster.kv_config)
+        if self.cluster.grace is not None:
+            self.keys.start(peer, self.cluster.grace, Random(self.hostname))
         self.has_left = False
         if self.cluster.observer is not None:
             self.cluster.observer.node_started(self)
