@@ -18,7 +18,11 @@ from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.client.formatting.text import escape_controls, format_table, format_time
 
 WEBHOOK = CommandGroup(
-    Section.ROOMS, "webhook", "Let other programs post alerts.", default="list"
+    Section.ROOMS,
+    "webhook",
+    "Let other programs post alerts.",
+    default="list",
+    is_expanded=False,
 )
 
 
