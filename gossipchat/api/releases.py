@@ -14,9 +14,14 @@ class Feature(Enum):
     """Sending a client's request. With ``--no-chat``, 1.0.0 would blame the chat."""
     WEBHOOK_ORDERS = auto()
     """Removing a webhook on an order that was written while the node was offline."""
+    KEY_OWNER = auto()
+    """Finding a key's owner. With ``--no-chat``, an older node would blame the chat."""
 
 
-_MISSING = {"1.0.0": {Feature.REMOTE_CALLS, Feature.WEBHOOK_ORDERS}}
+_MISSING = {
+    "1.0.0": {Feature.REMOTE_CALLS, Feature.WEBHOOK_ORDERS, Feature.KEY_OWNER},
+    "1.1.0": {Feature.KEY_OWNER},
+}
 
 
 def lacks(version: str, feature: Feature) -> bool:

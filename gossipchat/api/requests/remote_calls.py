@@ -1,4 +1,4 @@
-"""The API request that runs a handler on a member, and its result."""
+"""The API requests that run a handler on a member, and that find a key's owner."""
 
 from typing import Annotated
 
@@ -46,3 +46,29 @@ class RemoteCallRequest(
     """Whether any candidate may run the handler, also twice at once."""
     callers: tuple[str, ...] = ()
     """The names of this node's handlers that are waiting for the reply."""
+
+
+class KeyOwnerInfo(Result, frozen=True, kw_only=True):
+    """The owner of a key."""
+
+    member: Provisional[str]
+    """The owner's name."""
+
+
+@provisional
+class KeyOwnerRequest(
+    SingleRequest[KeyOwnerInfo], frozen=True, kw_only=True, tag="key_owner"
+):
+    """
+    Find the member that owns a key, according to this node's member list.
+
+    The candidates are the live members that have the ``tags``, including those that are
+    suspected but not those that are draining. The error is ``refused`` if there is no
+    candidate, or if the node has not joined.
+    """
+
+    access = Access.LOCAL
+
+    key: Provisional[str]
+    tags: Provisional[dict[str, str]] = field(default_factory=dict)
+    """The exact values of the tags that the owner must have."""

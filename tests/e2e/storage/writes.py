@@ -31,7 +31,7 @@ READS = """
     node_options notifications outages partition_messages partitions people pins
     private_rooms push reachability receipt receipts room room_members rooms rtt search
     servers sessions status tail team thread threads unread version watch_files
-    watch_status watch_typing cluster_outages watch_notices webhooks
+    watch_status watch_typing cluster_outages watch_notices webhooks key_owner
 """.split()  # noqa: SIM905
 
 KEEP_NOTHING = """

@@ -1,4 +1,4 @@
-"""Commands about the cluster's membership and this node's tags."""
+"""Commands about the cluster's membership, the owners of keys, and this node's tags."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from datetime import UTC, datetime
 import click
 
 from gossipchat.api import schema
+from gossipchat.api.releases import Feature, lacks
 from gossipchat.apps.cli.completion import complete_members
 from gossipchat.apps.cli.group import CLUSTER, command
-from gossipchat.apps.cli.output import print_line
+from gossipchat.apps.cli.output import print_json, print_line
 from gossipchat.apps.cli.parameters import parse_pairs
 from gossipchat.apps.cli.session import NodeSession, pass_session
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.wording import format_duration, pluralize
 from gossipchat.client.formatting.cluster import format_tags
 from gossipchat.client.formatting.text import escape_controls, format_table, format_time
@@ -50,6 +52,47 @@ def forget(session: NodeSession, name: str) -> None:
     session.client.request(schema.ForgetRequest(name=name))
     if not session.as_json:
         print_line(f"Removed {escape_controls(name)} from the member list.")
+
+
+@command(
+    CLUSTER,
+    example="gossipchat cluster owner user/1 --tag role=cache",
+    prints=schema.KeyOwnerInfo,
+)
+@click.argument("key")
+@click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Consider only members whose tag has exactly this value. Can be repeated.",
+)
+@pass_session
+def owner(session: NodeSession, key: str, tags: tuple[str, ...]) -> None:
+    """
+    Print the name of the member that owns a key.
+
+    This is the member that the library's `owner()` returns, and that `gossipchat
+    request --key` asks first. A suspected member keeps its keys, and a member that is
+    draining owns none. Nodes can disagree while a change of membership spreads.
+
+    If KEY starts with a dash, put it last, after `--`.
+    """
+    request = schema.KeyOwnerRequest(
+        key=key, tags=parse_pairs(tags, "--tag requires KEY=VALUE")
+    )
+    version = session.client.hello.gossipchat
+    if lacks(version, Feature.KEY_OWNER):
+        raise RefusedError(
+            f"the node runs gossipchat {version}, which cannot report a key's owner;"
+            " restart it with the installed version of gossipchat"
+        )
+    result = session.client.request(request)
+    if session.as_json:
+        print_json(result)
+    else:
+        # Scripts read the name, so it must not be wrapped.
+        print_line(escape_controls(result.member))
 
 
 @command(CLUSTER, example="gossipchat cluster outages", prints=schema.OutageInfo)

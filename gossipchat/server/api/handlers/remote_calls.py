@@ -1,4 +1,4 @@
-"""Handle the request that runs a handler on a member."""
+"""Handle the requests that run a handler on a member, and that find a key's owner."""
 
 from gossipchat.api.protocol import ReplyTimeoutError
 from gossipchat.api.requests import remote_calls as schema
@@ -7,6 +7,7 @@ from gossipchat.base.errors import (
     RequestLostError,
     UnfinishedRequestError,
     WaitTimeoutError,
+    short_repr,
 )
 from gossipchat.cluster.requests.events import Call, selector
 from gossipchat.server.api.cluster_caller import ClusterCaller
@@ -46,3 +47,24 @@ async def _request(
             f"request {call.name!r} may have run, but this node stopped"
         )
     raise result.value
+
+
+@HANDLERS.register
+def _key_owner(
+    caller: ClusterCaller, request: schema.KeyOwnerRequest
+) -> schema.KeyOwnerInfo:
+    # A node that has not joined lists only itself, and would claim every key.
+    if not caller.member.joined.has_fired:
+        raise RefusedError(
+            "the owner is not known, because this node has not joined (see"
+            " `gossipchat status`)"
+        )
+    owner = caller.member.requests.owner(request.key.encode(), selector(request.tags))
+    if owner is not None:
+        return schema.KeyOwnerInfo(member=owner)
+    if request.tags:
+        raise RefusedError(
+            f"no live member has the tags {short_repr(request.tags)}, or all that do"
+            " are draining (see `gossipchat members`)"
+        )
+    raise RefusedError("this node is leaving, and knows no other live member")

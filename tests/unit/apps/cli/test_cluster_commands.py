@@ -227,6 +227,31 @@ async def test_tags_command_prints_the_resulting_tags(served: ServedNode) -> Non
     assert after_remove.rows == [{"tags": {"role": "web"}}]
 
 
+# --- The owner of a key ---------------------------------------------------------------
+
+
+@pytest.mark.parametrize("version", ["1.0.0", "1.1.0"])
+async def test_owner_through_an_earlier_release_says_that_the_node_is_too_old(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, version: str
+) -> None:
+    monkeypatch.setattr("gossipchat.server.api.connection.__version__", version)
+
+    command = await run_on(served, "cluster", "owner", "k")
+
+    assert command.status == 1
+    assert f"the node runs gossipchat {version}" in command.error_line
+
+
+async def test_owner_rejects_a_key_that_is_not_utf8_as_request_does(
+    served: ServedNode,
+) -> None:
+    owner = start_on(served, "cluster", "owner", "\udcff")
+    request = start_on(served, "request", "echo", "--key", "\udcff")
+
+    assert await owner.ended == await request.ended == 2
+    assert owner.error_line == request.error_line
+
+
 # --- Keys -----------------------------------------------------------------------------
 
 

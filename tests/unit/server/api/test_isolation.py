@@ -243,6 +243,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "events": FOLLOW,
     "query": [{"name": "x"}],
     "request": [{"name": "x"}],
+    "key_owner": [{"key": "x"}],
     "keys": [{"operation": "list"}],
     "tags": [{"remove": ["x"]}],
     "kv_get": [{"key": "x"}],
