@@ -719,6 +719,7 @@ class SimulatedNode(Process):
         self.lists_received = 0
 
         self._disk_busy_until = 0.0
+        self._transfer_handshakes: set[DialTransfer] = set()
         self._staged_team: TeamRevision | None = None
         self._saved_team_number = 0
         self._effect_handlers: dict[type, Callable[[Any], None]] = {
@@ -870,6 +871,7 @@ class SimulatedNode(Process):
     def start(self, *, silent: bool = False) -> None:
         """Start a new process. ``SimulatedCluster.start`` also joins the cluster."""
         self.disk.reopen()
+        self._transfer_handshakes.clear()
         team = self._create_team()
         keys = team.keys if team else self.key_file
         if keys:
@@ -1458,9 +1460,13 @@ class SimulatedNode(Process):
             self.cluster.links.connect(self, target, seed=address)
 
     def _dial_transfer(self, dial: DialTransfer) -> None:
-        self._after_handshake(partial(self._finish_transfer_dial, dial))
+        # As on a real node, a second dial would replace the first one's connection.
+        if dial not in self._transfer_handshakes:
+            self._transfer_handshakes.add(dial)
+            self._after_handshake(partial(self._finish_transfer_dial, dial))
 
     def _finish_transfer_dial(self, dial: DialTransfer) -> None:
+        self._transfer_handshakes.remove(dial)
         target = self.cluster.node_at(dial.address, self.site)
         fail = partial(self.handle, TransferDialFailed(dial.peer))
         if target is None or not self._can_reach(target):

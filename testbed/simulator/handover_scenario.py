@@ -1,8 +1,8 @@
 """
 Random deploys, and faults, among workers that keep counters in memory.
 
-Each worker is the obvious program: it saves on ``lost``, loads on ``gained``, and counts
-the requests for a key::
+Each worker is the obvious program: it saves on ``lost``, loads on ``gained``, and
+counts the requests for a key::
 
     problems = HandoverScenario(seed=17, with_faults=True).run()
 """
@@ -19,7 +19,7 @@ from gossipchat.base.rendezvous import score
 from gossipchat.cluster.effects import LeaveRequest
 from gossipchat.cluster.handover.events import KeysMoved, TakeWork
 from gossipchat.cluster.kv.config import KvConfig
-from gossipchat.cluster.membership.events import TagsRequest
+from gossipchat.cluster.membership.events import Status, TagsRequest
 from gossipchat.cluster.membership.identity import EPHEMERAL_KIND, KIND_TAG
 from gossipchat.cluster.requests.events import Task
 from gossipchat.cluster.requests.messages import RequestOutcome
@@ -36,6 +36,9 @@ CALLBACK_SECONDS = (0, 0, 0.01, 0.3, 1.0)
 PAUSES_BETWEEN_ACTIONS = (0, 0, 0.002, 0.02, 0.2, 1.0, 3.0)
 CALL_INTERVAL = 0.05
 STEP = 0.01
+
+MAX_WAIT = GRACE + 0.5
+"""Seconds for which an owner may wait for a key, with the time that reports travel."""
 
 
 class Worker:
@@ -91,6 +94,17 @@ class Worker:
 
         self._when(is_done, leave)
 
+    def awaited_keys(self) -> set[bytes]:
+        """Return the keys that the member owns by its list, but may not use yet."""
+        candidates = self.node.requests.machine.candidates
+        statuses = [each.status for each in candidates.with_tags(TAGS)]
+        has_members = statuses.count(Status.ALIVE) >= self._scenario.min_members
+        if self.node.host.paused or not (self.has_joined and has_members):
+            return set()
+        local = self.node.running_peer.membership.view.local
+        owned = {key for key in KEYS if candidates.owner(key, TAGS) is local}
+        return owned - self.node.keys.granted.get(0, frozenset())
+
     def _when(self, condition: Callable[[], bool], then: Callable[[], object]) -> None:
         if condition():
             then()
@@ -135,8 +149,8 @@ class HandoverScenario:
 
     No two workers may hold a key at once, each gain must see the last save, and no
     request may fail or be lost. With faults, those promises give way to others: a
-    worker whose key another has gained meanwhile loses it as ``taken``, and no key waits
-    for long. In the end, every key must be held by its owner alone.
+    worker whose key another has gained meanwhile loses it as ``taken``, and no key
+    waits longer than ``grace``. In the end, every key must be held by its owner alone.
 
     Args:
         seed: Decides everything that happens.
@@ -162,6 +176,7 @@ class HandoverScenario:
         self._saved: dict[bytes, int] = {}
         self._overtaken: set[tuple[Worker, bytes]] = set()
         """The workers whose keys another has gained, and that have yet to lose them."""
+        self._waiting_since: dict[tuple[Worker, bytes], float] = {}
         self._calls: dict[Hashable, bytes] = {}
         self._is_calling = not with_faults
 
@@ -179,6 +194,7 @@ class HandoverScenario:
         """Run the scenario, and return the promises that were broken."""
         self.start(worker_count=3)
         self._keep_calling()
+        self._check_waits()
         actions = [self._add_worker, self._stop_worker, self._toggle_role] * 3
         actions += [self._crash, self._pause, self._cut] if self._with_faults else []
         actions.append(self._force_detour)
@@ -227,6 +243,17 @@ class HandoverScenario:
             self.complain(f"{key!r} was taken from {worker.node.name}")
         elif was_overtaken and not is_taken:
             self.complain(f"{worker.node.name} saved {key!r}, which another had gained")
+
+    def _check_waits(self) -> None:
+        self._waiting_since = {
+            (worker, key): self._waiting_since.get((worker, key), self.now)
+            for worker in self.running
+            for key in sorted(worker.awaited_keys())
+        }
+        for (worker, key), since in self._waiting_since.items():
+            if self.now > since + MAX_WAIT:
+                self.complain(f"{worker.node.name} has awaited {key!r} since {since}")
+        self.cluster.scheduler.call_later(0.1, self._check_waits)
 
     # --- Actions ----------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ from gossipchat.cluster.handover.messages import (
     versions_of,
 )
 from gossipchat.cluster.kv.machine import KeyValue
-from gossipchat.cluster.membership.events import ShareRecords
+from gossipchat.cluster.membership.events import ShareRecords, Status
 from gossipchat.cluster.membership.identity import run_of
 from gossipchat.cluster.membership.member_list import ListedMember, MemberList
 from gossipchat.cluster.requests.events import (
@@ -327,7 +327,7 @@ class Exchange:
         if asked.missed_ms is not None:
             others = [each for each in self._members.nodes().items() if each[1].is_live]
         elif asked.wants_rows:
-            others = list(self._other_askers(contact, now))
+            others = list(self._unknown_to_newcomer(contact, now))
             contact.asked_at = now
         about = [self._members.local.name]
         if asked.missed_ms is None:
@@ -337,13 +337,16 @@ class Exchange:
         reply = encode_report(self._report_for(contact, now, asked, records))
         self._submissions.append(TaskFinished(task, RequestOutcome.OK, reply))
 
-    def _other_askers(
-        self, contact: Contact, now: float
+    def _unknown_to_newcomer(
+        self, newcomer: Contact, now: float
     ) -> Iterator[tuple[AuthorKey, ListedMember]]:
-        """Yield the members that may have joined together with one, unknown to it."""
+        """Yield the followers that a seed's list lacks: newcomers and suspects."""
         for other in self.contacts.values():
-            is_recent = other is not contact and now < other.asked_at + CALL_TIMEOUT
-            if is_recent and (member := self._members.with_key(other.key)):
+            member = self._members.with_key(other.key)
+            if member is None or other is newcomer:
+                continue
+            is_suspect = other.is_follower and member.status is Status.SUSPECT
+            if is_suspect or now < other.asked_at + CALL_TIMEOUT:
                 yield other.key, member
 
     def _report_for(

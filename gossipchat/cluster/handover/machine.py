@@ -61,6 +61,10 @@ MIN_CATCH_UP_TIME = 8.0
 """Seconds that stand in for a shorter ``grace`` after a pause. That is enough to find
 the others dead, if they do not reply."""
 
+REUNION_TIME = 5.0
+"""Seconds after a pause or a partition in which this member may still learn of the
+followers that have joined meanwhile."""
+
 MAX_GRACE = 86_400
 
 Input = events.Event | MembersChanged | Started | TimerFired
@@ -116,6 +120,9 @@ class Handover:
         """Whether a follower has gone since this member was paused."""
         self._has_changed = False
         """Whether keys may be able to move."""
+        self._resumed_at = -inf
+        self._healed_at = -inf
+        """When a member last returned from the dead."""
         self._active_at = inf
         self._heartbeat_at = -inf
         self._timer_at = inf
@@ -283,8 +290,9 @@ class Handover:
         if not (self._holdings or self._contacts):
             return
         self._has_changed = True
-        names = list(_names_in(report))
-        listed = {name: self._members.named(name) for name in names}
+        if any(_has_returned(update) for update in report.updates):
+            self._healed_at = now
+        listed = {name: self._members.named(name) for name in _names_in(report)}
         keys = [node.key for node in report.nodes]
         keys += [member.key for member in listed.values() if member and member.key]
         for key in dict.fromkeys(keys):
@@ -327,10 +335,12 @@ class Handover:
     def _greet(self, contact: Contact, now: float) -> None:
         """Compare keys with a follower that has appeared, in case it is not new."""
         absent_since = self._absent_since.pop(contact.run, None)
-        if absent_since is not None:
+        if absent_since is not None or self._may_have_missed_joins(now):
             self._ask(contact, Reason.REUNION, now)
         elif self._with_reason(Reason.DELAYS_ALL_GAINS):
             self._ask(contact, Reason.ARRIVAL, now)
+        if absent_since is None and now < self._resumed_at + REUNION_TIME:
+            return  # It has joined during our pause, in which we did no work.
         since = -inf if absent_since is None else absent_since
         contested = {each for each, time in self._gained_at.items() if time >= since}
         for holding in self._holdings.values():
@@ -339,6 +349,13 @@ class Handover:
             contact.contested = pack_digests(contested)
             contact.contested_serial = self._exchange.serial
             contact.owe(self._exchange.serial, self._end_of_sending(now))
+
+    def _may_have_missed_joins(self, now: float) -> bool:
+        """Return whether an unknown follower may have gained our keys unnoticed."""
+        if not self._gained_at:
+            return False
+        is_reunited = now < max(self._resumed_at, self._healed_at) + REUNION_TIME
+        return is_reunited or self._count_unreachable(()) > 0
 
     def _handle_gone(self, contact: Contact, now: float) -> None:
         self._exchange.drop(contact)
@@ -400,6 +417,7 @@ class Handover:
     # --- Pauses and partitions --------------------------------------------------------
 
     def _handle_pause(self, now: float) -> None:
+        self._resumed_at = now
         self._catch_up.begin(self._active_at, self._end_of_sending(now))
         # The replies that have waited in the sockets are as old as the pause.
         for contact in self._contacts.values():
@@ -626,6 +644,13 @@ def _names_in(report: MembersChanged) -> Iterator[NodeName]:
                 yield name
             case NameChanged(name, previous_name):
                 yield from (name, previous_name)
+
+
+def _has_returned(update: MemberChanged) -> bool:
+    previous = update.previous
+    if previous is None or previous.status is not Status.DEAD:
+        return False
+    return update.member.is_live and run_of(previous.tags) == run_of(update.member.tags)
 
 
 def _offer_of(member: ListedMember | None) -> Mapping[str, str] | None:
