@@ -355,7 +355,7 @@ class Handover:
         if not self._gained_at:
             return False
         is_reunited = now < max(self._resumed_at, self._healed_at) + REUNION_TIME
-        return is_reunited or self._count_unreachable(()) > 0
+        return is_reunited or any(map(_is_unreachable, self._members))
 
     def _handle_gone(self, contact: Contact, now: float) -> None:
         self._exchange.drop(contact)
@@ -387,20 +387,21 @@ class Handover:
         if followed.claimant is not None:
             self._ask_followers(Reason.ARRIVAL, now)
         elif _matches(_offer_of(self._members.local), holding.tags):
-            if self._count_unreachable(holding.tags) >= holding.min_members:
+            if self._may_be_minority(holding, offers):
                 holding.take_away(lost, now)
         elif lost:
             for contact in self._followers():
                 self._exchange.introduce(contact)
 
-    def _count_unreachable(self, tags: Tags) -> int:
-        """Count the candidates that may be working on the far side of a partition."""
-        return sum(
-            member.status in (Status.DEAD, Status.SUSPECT)
-            and not (member.crash_confirmed or member.is_restored)
-            and _matches(member.tags, tags)
+    def _may_be_minority(self, holding: Holding, changed: Container[NodeName]) -> bool:
+        """Return whether others may have the ``min_members`` that we have just lost."""
+        unreachable = [
+            member.name
             for member in self._members
-        )
+            if _is_unreachable(member) and _matches(member.tags, holding.tags)
+        ]
+        is_cut_off = any(name in changed for name in unreachable)
+        return is_cut_off or len(unreachable) >= holding.min_members
 
     def _followers(self) -> list[Contact]:
         return [each for each in self._contacts.values() if each.is_follower]
@@ -651,6 +652,13 @@ def _has_returned(update: MemberChanged) -> bool:
     if previous is None or previous.status is not Status.DEAD:
         return False
     return update.member.is_live and run_of(previous.tags) == run_of(update.member.tags)
+
+
+def _is_unreachable(member: ListedMember) -> bool:
+    """Return whether a member may be working on the far side of a partition."""
+    if member.crash_confirmed or member.is_restored:
+        return False
+    return member.status in (Status.DEAD, Status.SUSPECT)
 
 
 def _offer_of(member: ListedMember | None) -> Mapping[str, str] | None:
