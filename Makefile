@@ -46,9 +46,10 @@ docs: .venv/documented
 # Install gossipchat and what the scripts in bench/ need.
 install-bench: .venv/benched
 
-# Measure recovery from a network partition. bench/README.md has the other benchmarks.
+# Measure recovery from a partition, and a rolling deploy. bench/README.md has the others.
 bench: .venv/compared
 	@tools/compare-recovery
+	@$(BIN)/python bench/deploy.py --parts deploy --sizes 5x1000
 
 # Delete everything that make has created.
 clean:
