@@ -30,6 +30,8 @@ from gossipchat import (
 
 WORKER = {"role": "worker"}
 
+READ_BATCH = 100
+
 FAST_PROBES = {"membership": {"probe_interval": 0.25, "probe_timeout": 0.2}}
 """Four times the usual number of probes, so that a short run has enough samples."""
 
@@ -119,10 +121,13 @@ class Caller:
         self.is_stopping = False
         self._cluster = cluster
 
-    async def ask(self, name: str, key: str) -> int:
-        """Send one request to a key's owner, and return the counter's value."""
-        reply = await self._cluster.request(name, key.encode(), key=key, tags=WORKER)
-        return int(reply)
+    async def read_values(self, keys: list[str]) -> dict[str, int]:
+        """Return the value that each counter has on its owner."""
+        values: list[int] = []
+        for first in range(0, len(keys), READ_BATCH):
+            batch = keys[first : first + READ_BATCH]
+            values += await asyncio.gather(*(self._ask("get", key) for key in batch))
+        return dict(zip(keys, values, strict=True))
 
     async def keep_adding(self, keys: list[str], rate: float) -> None:
         """Increment the counters in turn, without waiting for the replies."""
@@ -134,12 +139,17 @@ class Caller:
                 due += 1 / rate
                 await asyncio.sleep(due - time.monotonic())
 
+    async def _ask(self, name: str, key: str) -> int:
+        """Send one request to a key's owner, and return the counter's value."""
+        reply = await self._cluster.request(name, key.encode(), key=key, tags=WORKER)
+        return int(reply)
+
     async def _add(self, key: str) -> None:
         value = None
         error = None
         start = time.monotonic()
         try:
-            value = await self.ask("add", key)
+            value = await self._ask("add", key)
         except GossipChatError as failure:
             error = type(failure).__name__
         end = time.monotonic()
@@ -168,7 +178,7 @@ async def call(keys: list[str]) -> None:
                     await adding
                     reply = caller.requests
                 case ["values"]:
-                    reply = {key: await caller.ask("get", key) for key in keys}
+                    reply = await caller.read_values(keys)
                 case ["metrics", name]:
                     reply = (await cluster.request("metrics", member=name)).decode()
             print(json.dumps(reply), flush=True)
