@@ -321,7 +321,8 @@ class HandoverScenario:
 
     def _run_with_a_change(self, seconds: float) -> None:
         self.cluster.run(seconds / 2)
-        self.rng.choice([self._add_worker, lambda: None])()
+        if self.rng.random() < 0.5:
+            self._add_worker()
         self.cluster.run(seconds / 2)
 
     def _keep_calling(self) -> None:

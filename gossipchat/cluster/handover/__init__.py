@@ -11,7 +11,8 @@ and their rows. There is no coordinator, and ``grace`` bounds every wait.
 - ``contact`` has what one other member has reported, and what we owe it.
 - ``exchange`` sends and receives the reports.
 - ``catch_up`` notices that the member has been paused, and waits until it is current.
-- ``machine`` decides whom to ask, and when keys move.
+- ``followers`` decides whom to ask, and which keys may have been taken.
+- ``machine`` gives the keys to the program, and decides about their requests.
 
 See docs/explanation/handover.md for the design.
 """

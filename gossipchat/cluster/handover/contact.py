@@ -27,7 +27,6 @@ class Reason(Flag):
     CATCH_UP = auto()
     """Our view may be out of date."""
 
-    DELAYS_LOSSES = REUNION | RETURN
     DELAYS_ALL_GAINS = ARRIVAL | REUNION | RETURN
 
 

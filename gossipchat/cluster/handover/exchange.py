@@ -12,6 +12,8 @@ from collections.abc import Collection, Container, Iterator
 from math import ceil, inf
 from typing import NamedTuple, Protocol, cast
 
+from msgspec.structs import replace
+
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.cluster.effects import Count, Moment
@@ -74,6 +76,10 @@ class Reporter(Protocol):
         """Since when the member may be out of date, or None if it is current."""
 
     @property
+    def is_following(self) -> bool:
+        """Whether the member has any subscription."""
+
+    @property
     def has_released(self) -> bool:
         """Whether the member has ever released a key that its program had."""
 
@@ -102,7 +108,8 @@ class Exchange:
     Attributes:
         contacts: The live members that we have had to do with, by identity key.
         serial: The serial number that our next report will have.
-        has_news: Whether a report has been used. The owner resets this.
+        has_news: Whether anything has happened that may let keys move, such as the use
+            of a report. The owner sets this too, and resets it.
     """
 
     def __init__(
@@ -172,14 +179,26 @@ class Exchange:
     def receive(self, received: InternalInput, now: float) -> None:
         """Take in requests and replies. ``use_reports`` does the rest."""
         for task in received.tasks:
-            report = self._decode(task.payload)
-            contact = None if report is None else self.contact(report.sender.key)
-            if report is None or contact is None or contact.run != report.sender.run:
-                self._decline(task)
-            else:
-                self._add_arrival(contact, Arrival(report, task=task), now)
+            self._receive_request(task, now)
         for result in received.results:
             self._receive_result(result, now)
+
+    def _receive_request(self, task: Task, now: float) -> None:
+        report = self._decode(task.payload)
+        contact = None if report is None else self.contact(report.sender.key)
+        if report is None or contact is None:
+            self._decline(task)
+        elif (contact.run, self.name_of(contact)) != (report.sender.run, task.source):
+            self._decline(task)
+        elif self._reporter.is_following:
+            self._add_arrival(contact, Arrival(replace(report, records=[]), task), now)
+        else:
+            # A member without keys has nothing to wait for, and so keeps no more.
+            no_keys: frozenset[int] = frozenset()
+            report = replace(
+                report, releasing=no_keys, contested=no_keys, rows=[], records=[]
+            )
+            self._add_arrival(contact, Arrival(report, task), now)
 
     def _receive_result(self, result: CallResult, now: float) -> None:
         request = cast(_Request, result.token)

@@ -48,7 +48,7 @@ class FollowedKeys:
         return len(self._candidates) < self._min_members
 
     def won_by(self, name: NodeName, keys: Iterable[bytes]) -> set[bytes]:
-        """Return those of the owned keys that another member would win."""
+        """Return those of the keys for which another member beats this one."""
         encoded = encode_name(name)
         return {key for key in keys if self._beats(encoded, key)}
 

@@ -7,9 +7,10 @@ an earlier one. An empty reply means that the receiver could not use the request
 
 from collections.abc import Collection, Container, Iterable
 from hashlib import blake2b
+from typing import Annotated
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.cluster.membership.identity import run_of
@@ -27,7 +28,7 @@ MAX_ROW_BYTES = 1 << 20
 ROW_VERSION_BYTES = 32
 """Upper bound on the encoded size of a ``RowVersion``, without its key."""
 
-Digests = frozenset[U63] | None
+Digests = Annotated[frozenset[U63], Meta(max_length=MAX_DIGESTS)] | None
 """A set of keys with their tags, as results of ``digest_of``. None is every key."""
 
 
@@ -63,7 +64,9 @@ class Report(Struct, frozen=True, array_like=True, kw_only=True):
     """The keys that the sender has held while it did not list the receiver."""
     contested_serial: U63
     """Identifies that set, so that the receiver applies it only once."""
-    rows: list[RowVersion]
+    rows: Annotated[
+        list[RowVersion], Meta(max_length=MAX_ROW_BYTES // ROW_VERSION_BYTES)
+    ]
     records: list[Record]
     """In a reply, other members that the receiver has to know."""
     is_stale: bool
