@@ -1,10 +1,22 @@
-"""Run jobs once per period, and make up for the runs that no worker started."""
+"""
+Run jobs once per period, and make up for the runs that no worker started.
+
+    leave_on_sigterm()
+    with Cluster(seeds=SEEDS, tags=WORKER) as cluster:
+        schedule(cluster, {"report": send_report})
+
+A job moves to another worker only between two runs, so a deploy neither repeats nor
+skips a period. A run can still be repeated if it takes longer than the member's
+``grace``, if its worker crashes or freezes, or on each side of a partition.
+"""
 
 import logging
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from threading import Lock
 
-from gossipchat import Cluster, KeyValueStore
+from gossipchat import Cluster, KeyValueStore, OwnershipChange
 
 WORKER = {"role": "worker"}
 
@@ -16,16 +28,30 @@ def schedule(
 ) -> None:
     """Call each job with the number of every period, on one of the workers."""
     first = int(time.time() / period)
-    store = cluster.kv(timeout=None)
-    while True:
-        for name, job in jobs.items():
+    running = {name: Lock() for name in jobs}
+
+    def finish_runs(change: OwnershipChange[str]) -> None:
+        for name in change.lost:
+            with running[name]:  # The next owner waits until this callback returns.
+                pass
+
+    def run_due_periods(name: str) -> None:
+        with running[name]:
             while cluster.owns(name, WORKER):
                 number = next_run(store, name, default=first)
                 if number > time.time() / period:
                     break
-                job(number)
+                jobs[name](number)
                 store.put(f"last-run/{name}", str(number).encode())
-        time.sleep(min(1, period))
+
+    cluster.subscribe_ownership(finish_runs, jobs, WORKER)
+    store = cluster.kv(timeout=None)
+    # SIGTERM raises SystemExit in the main thread, where it would cut a run short.
+    with ThreadPoolExecutor(max_workers=1) as thread:
+        while True:
+            for name in jobs:
+                thread.submit(run_due_periods, name).result()
+            time.sleep(min(1, period))
 
 
 def next_run(store: KeyValueStore, name: str, default: int) -> int:
