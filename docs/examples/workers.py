@@ -5,9 +5,10 @@ Distribute jobs among workers, so that each job is owned by one live worker.
     python workers.py worker-1 127.0.0.1:7951 $SEEDS
     python workers.py worker-2 127.0.0.1:7952 $SEEDS
 
-When a worker fails, the others take over its jobs as soon as they detect the failure.
-No other job moves. Two workers can own the same job until they learn of each other, so
-during a network partition every job has an owner on each side.
+When a worker joins or leaves, a job's new owner gains it only after the old owner has
+stopped it. When a worker fails, the others take over its jobs as soon as they detect
+the failure. No other job moves. During a partition, every job has an owner on each
+side.
 """
 
 import asyncio
@@ -20,9 +21,11 @@ JOBS = [f"job-{number}" for number in range(100)]
 
 async def work(name: str, listen: str, *seeds: str) -> None:
     """Print this worker's jobs at startup, and whenever they change."""
-    async with AsyncCluster(listen=listen, seeds=seeds, name=name) as cluster:
+    cluster = AsyncCluster(listen=listen, seeds=seeds, name=name)
+    changes = cluster.ownership(JOBS)
+    async with cluster:
         jobs: set[str] = set()
-        async for change in cluster.ownership(JOBS):
+        async for change in changes:
             jobs -= change.lost  # A real worker stops these jobs,
             jobs |= change.gained  # and starts these.
             print(*sorted(jobs), flush=True)
