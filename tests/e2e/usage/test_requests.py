@@ -117,7 +117,7 @@ def test_cache_of_the_guide_answers_a_program_and_the_command(lab: Lab) -> None:
 
     assert (result.stdout, result.stderr) == ("b'Ada'\n", "")
     asked = node.run_cli(
-        "request", "get", "user/1", "--key", "user/1", "--tag", "role=cache"
+        "request", "get", "user/1", "--key", "shard-22", "--tag", "role=cache"
     )
     assert asked.stdout == "Ada"
 
