@@ -181,7 +181,7 @@ def test_scheduler_makes_up_for_the_runs_that_a_stopped_worker_missed(lab: Lab) 
 
     assert second_runs[0] > recorded
     runs = first_runs + second_runs
-    assert set(runs) == set(range(min(runs), max(runs) + 1))
+    assert runs == list(range(runs[0], runs[-1] + 1))
 
 
 def test_scheduler_logs_and_replaces_a_malformed_record(lab: Lab) -> None:
