@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 from http.client import HTTPConnection
-from itertools import count
+from itertools import count, cycle
 from threading import Event
 from zlib import crc32
 
@@ -50,30 +50,23 @@ def count_workers(seed: Cluster) -> int:
 
 
 @contextmanager
-def repeating(lab: Lab, *steps: Callable[[], None]) -> Iterator[None]:
-    """Repeat each step on a thread, from before the block until after it."""
+def repeating(step: Callable[[], None]) -> Iterator[None]:
+    """Run a step before the block, over and over during it, and after it."""
     done = Event()
 
-    def repeat(step: Callable[[], None], has_begun: Event) -> None:
-        try:
-            while not done.is_set():
-                step()
-                has_begun.set()
+    def repeat() -> None:
+        while not done.is_set():
             step()
-        finally:
-            has_begun.set()
 
-    begun = [Event() for _ in steps]
-    with ThreadPoolExecutor(len(steps)) as pool:
-        results = pool.map(repeat, steps, begun)
+    step()
+    with ThreadPoolExecutor() as pool:
+        load = pool.submit(repeat)
         try:
-            lab.wait_for(
-                lambda: all(each.is_set() for each in begun), "the load begins"
-            )
             yield
         finally:
             done.set()
-            list(results)
+            load.result()
+    step()
 
 
 # --- The cache and the offsets --------------------------------------------------------
@@ -103,12 +96,12 @@ def test_cache_returns_no_overwritten_value_after_a_worker_comes_and_goes(
     lab.wait_for(lambda: count_workers(seed) == 1)
     put_all(b"old")
 
-    with repeating(lab, partial(check_that_values_are_missing_or, b"old")):
+    with repeating(partial(check_that_values_are_missing_or, b"old")):
         visitor = launch(lab, "visitor", source)
         lab.wait_for(lambda: count_workers(seed) == 2)
     put_all(b"new")
     assert get_all() == {b"new"}
-    with repeating(lab, partial(check_that_values_are_missing_or, b"new")):
+    with repeating(partial(check_that_values_are_missing_or, b"new")):
         visitor.stop()
 
     assert get_all() == {b"new", b""}
@@ -140,7 +133,7 @@ def test_offsets_of_the_guide_survive_the_replacement_of_their_worker(
     old = launch(lab, "old", source)
     lab.wait_for(lambda: count_workers(seed) == 1)
 
-    with repeating(lab, advance_all):
+    with repeating(advance_all):
         launch(lab, "new", source)
         lab.wait_for(lambda: count_workers(seed) == 2)
         old.stop()
@@ -237,9 +230,9 @@ rate_limiter.HITS_PER_WINDOW = 5
 """
 
 
-def hit_all(connection: HTTPConnection, hits: dict[str, int]) -> None:
+def hit_all(connections: list[HTTPConnection], hits: dict[str, int]) -> None:
     """Send a hit for each client, and check that its count has gone up by one."""
-    for client in hits:
+    for client, connection in zip(hits, cycle(connections)):
         hits[client] += 1
         connection.request("POST", f"/hits/{client}")
         response = connection.getresponse()
@@ -263,7 +256,7 @@ def test_rate_limiter_counts_every_hit_once_through_two_rolling_deploys(
         f" --host {lab.host} --port 0 one_window:app"
     )
     workers = [Program(lab, f"worker-{number}", command.split()) for number in range(3)]
-    groups = [{f"{group}{number}": 0 for number in range(20)} for group in "ab"]
+    hits = {f"client-{number}": 0 for number in range(40)}
 
     def wait_for_port(worker: Program) -> int:
         pattern = re.compile(r"running on http://\S+:(\d+)")
@@ -280,11 +273,7 @@ def test_rate_limiter_counts_every_hit_once_through_two_rolling_deploys(
         with (
             connect(one) as first,
             connect(other) as second,
-            repeating(
-                lab,
-                partial(hit_all, first, groups[0]),
-                partial(hit_all, second, groups[1]),
-            ),
+            repeating(partial(hit_all, [first, second], hits)),
         ):
             worker.stop()
             worker.launch()
