@@ -186,9 +186,11 @@ class Exchange:
     def _receive_request(self, task: Task, now: float) -> None:
         report = self._decode(task.payload)
         contact = None if report is None else self.contact(report.sender.key)
-        if report is None or contact is None:
-            self._decline(task)
-        elif (contact.run, self.name_of(contact)) != (report.sender.run, task.source):
+        if (
+            report is None
+            or contact is None
+            or (contact.run, self.name_of(contact)) != (report.sender.run, task.source)
+        ):
             self._decline(task)
         elif self._reporter.is_following:
             self._add_arrival(contact, Arrival(replace(report, records=[]), task), now)
