@@ -41,6 +41,11 @@ def loss(keys: Iterable[Any]) -> OwnershipChange[Any]:
     return OwnershipChange(gained=frozenset(), lost=frozenset(keys))
 
 
+def taken(keys: Iterable[Any]) -> OwnershipChange[Any]:
+    lost = frozenset(keys)
+    return OwnershipChange(gained=frozenset(), lost=lost, taken=lost)
+
+
 def follow(cluster: TwistedCluster, min_members: int = 1) -> set[str]:
     """Return a set that always holds the member's jobs."""
     owned: set[str] = set()
@@ -57,10 +62,10 @@ class TwistedOwnershipTests(IntegrationTestCase):
     async def test_keys_move_to_a_newcomer_and_back(self) -> None:
         alice = await self.start_member("alice")
         changes = alice.ownership(iter(JOBS))
+        self.assertEqual(await anext(changes), gain(JOBS))
 
         bob = await self.start_member("bob", alice)
 
-        self.assertEqual(await anext(changes), gain(JOBS))
         self.assertEqual(await anext(changes), loss(share("bob", "alice")))
         await bob.leave()
         self.assertEqual(await anext(changes), gain(share("bob", "alice")))
@@ -78,10 +83,11 @@ class TwistedOwnershipTests(IntegrationTestCase):
         bob = TwistedCluster(name="bob", seeds=[str(alice.address)])
         self.addCleanup(bob.abort)
         changes = bob.ownership(JOBS)
+        first = Deferred.fromCoroutine(changes.__anext__())
 
         await bob.start()
 
-        self.assertEqual(await anext(changes), gain())
+        self.assertEqual(await first, gain())
         self.assertEqual(await anext(changes), gain(share("bob", "alice")))
 
     async def test_slow_reader_learns_once_that_its_keys_were_away(self) -> None:
@@ -96,7 +102,7 @@ class TwistedOwnershipTests(IntegrationTestCase):
         self.assertEqual(await anext(changes), loss(JOBS))
         self.assertEqual(await anext(changes), gain(JOBS))
         await alice.leave()
-        self.assertEqual([change async for change in changes], [loss(JOBS)])
+        self.assertEqual([change async for change in changes], [taken(JOBS)])
 
     async def test_member_owns_nothing_among_too_few_candidates(self) -> None:
         alice = await self.start_member("alice", tags=WORKER)
@@ -115,20 +121,22 @@ class TwistedOwnershipTests(IntegrationTestCase):
         self.assertEqual(await anext(changes), loss(share("alice", "bob")))
         self.assertEqual(owned(), set())
 
-    async def test_member_that_was_declared_dead_loses_and_regains_its_keys(
-        self,
-    ) -> None:
+    async def test_false_verdict_costs_no_keys_that_nobody_has_gained(self) -> None:
         bob = await self.start_member("bob")
         alice = await self.start_member("alice", bob)
-        changes = alice.ownership(JOBS)
-        await anext(changes)
+        follow(bob)
+        calls: list[OwnershipChange[str]] = []
+        alice.subscribe_ownership(calls.append, JOBS)
+        await wait_until(lambda: calls)
         incarnation = alice.members()[0].incarnation
         verdict = Dead(incarnation=incarnation, node=alice.name, by=bob.name)
 
         alice._running().driver.feed(PacketReceived(bob.address, (verdict,)))
 
-        self.assertEqual(await anext(changes), loss(share("alice", "bob")))
-        self.assertEqual(await anext(changes), gain(share("alice", "bob")))
+        owned = share("alice", "bob")
+        await wait_until(lambda: alice.members()[0].incarnation > incarnation)
+        await alice.leave()
+        self.assertEqual(calls, [gain(owned), loss(owned)])
 
     @pytest.mark.full
     async def test_keys_follow_the_member_to_a_fallback_name_and_back(self) -> None:
@@ -181,11 +189,14 @@ class TwistedOwnershipTests(IntegrationTestCase):
     async def test_member_that_fails_loses_its_keys(self) -> None:
         alice = await self.start_member("alice")
         changes = alice.ownership(JOBS)
+        unread = alice.ownership(JOBS)
+        await anext(changes)
 
         alice._running().fail()
         await alice.gone()
 
-        self.assertEqual([each async for each in changes], [gain(JOBS), loss(JOBS)])
+        self.assertEqual([each async for each in changes], [taken(JOBS)])
+        self.assertEqual([each async for each in unread], [gain()])
 
     async def test_readers_that_stop_the_member_get_the_loss_afterward(self) -> None:
         alice = await self.start_member("alice")
@@ -198,14 +209,14 @@ class TwistedOwnershipTests(IntegrationTestCase):
         alice.subscribe_ownership(stop, JOBS)
         self.assertEqual(calls, [])
         await alice.gone()
-        self.assertEqual(calls, [gain(JOBS), loss(JOBS)])
+        self.assertEqual(calls, [gain(JOBS), taken(JOBS)])
 
         bob = await self.start_member("bob")
         calls.clear()
         async for change in bob.ownership(JOBS):
             bob.abort()
             calls.append(change)
-        self.assertEqual(calls, [gain(JOBS), loss(JOBS)])
+        self.assertEqual(calls, [gain(JOBS), taken(JOBS)])
 
     async def test_canceled_subscription_gets_no_more_calls(self) -> None:
         alice = await self.start_member("alice")
@@ -253,7 +264,7 @@ def test_async_member_calls_back_on_its_loop_if_subscribed_before_the_start() ->
         async with cluster:
             assert await anext(changes) == gain(JOBS)
             assert await threads.get() is threading.current_thread()
-        assert [change async for change in changes] == [loss(JOBS)]
+        assert [change async for change in changes] == [taken(JOBS)]
 
     asyncio.run(asyncio.wait_for(main(), WAIT_TIMEOUT))
 

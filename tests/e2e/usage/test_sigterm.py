@@ -203,7 +203,7 @@ assert owned and jobs.get().gained == owned
 print("working")
 
 assert [(change.gained, change.lost) for change in read] == [(set(), owned)]
-assert [change.lost for change in unread] == [set(), owned]
+assert [(change.gained, change.lost) for change in unread] == [(set(), set())]
 assert [change.gained for change in cluster.ownership(keys)] == [set()]
 assert jobs.get().lost == owned
 clean_up()
