@@ -79,18 +79,16 @@ class OwnershipWatches:
         self.lifecycle = lifecycle
         self.call_soon = call_soon
         self._view = view
-        self._numbers = count()
+        self.numbers = count()
         self._open: dict[int, OwnershipWatch[Any]] = {}
         source.news.add(self._handle)
         # This precedes the iterators and the callbacks, which end with the same notice.
         lifecycle.stop_notice.watch(self._close_all)
 
-    def open(self, watch: OwnershipWatch[Any]) -> int:
-        """Register a subscription, and return its number."""
-        number = next(self._numbers)
-        self._open[number] = watch
+    def open(self, number: int, watch: OwnershipWatch[Any]) -> None:
+        """Register a subscription. From now on, the reactor may close it."""
         self._view.grants[number] = watch.grants
-        return number
+        self._open[number] = watch
 
     def forget(self, number: int) -> None:
         """Release a subscription's keys at once."""
@@ -156,6 +154,7 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         self.turn: Turn | None = None
         self.ended: Signal[None] = Signal()
         self._watches = watches
+        self._number = next(watches.numbers)
         self._min_members = min_members
         self._held: set[bytes] | None = None
         """The keys that the program has been given, or None before the first item."""
@@ -167,7 +166,7 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         """Set the function that receives the changes. Any thread may call this."""
         unsubscribe = super().add(watcher)
         watches = self._watches
-        self._number = watches.open(self)
+        watches.open(self._number, self)
         keys = tuple(self._keys)
         watches.send(
             events.Follow(self._number, keys, self.grants.tags, self._min_members)
