@@ -145,7 +145,7 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         tags: Tags,
         min_members: int,
     ) -> None:
-        super().__init__(on_empty=lambda: watches.forget(self._number))
+        super().__init__(on_empty=lambda: watches.call_soon(self.close))
         self._keys: dict[bytes, list[Key]] = {}
         """The keys as the program gave them. It can have given one in two ways."""
         for key in keys:
