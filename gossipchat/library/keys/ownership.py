@@ -145,7 +145,7 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         tags: Tags,
         min_members: int,
     ) -> None:
-        super().__init__(on_empty=lambda: watches.call_soon(self.close))
+        super().__init__(on_empty=self._handle_unsubscribed)
         self._keys: dict[bytes, list[Key]] = {}
         """The keys as the program gave them. It can have given one in two ways."""
         for key in keys:
@@ -161,6 +161,8 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         self._unread: deque[frozenset[bytes]] = deque()
         """The keys of each item that the reader has yet to take."""
         self._taken_count = 0
+        self._is_awaited = True
+        """Whether the member still waits for the reader."""
 
     def add(self, watcher: Callable[[OwnershipChange[Key]], None]) -> Unsubscribe:
         """Set the function that receives the changes. Any thread may call this."""
@@ -183,6 +185,15 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         """Return whether the reader needs the caller's thread."""
         return self.turn is not None and self.turn.thread is current_thread()
 
+    def _handle_unsubscribed(self) -> None:
+        self._stop_awaiting()
+        self._watches.call_soon(self.close)
+
+    def _stop_awaiting(self) -> None:
+        self._is_awaited = False
+        if self.turn is not None:
+            self.turn.is_over = True
+
     # --- On the reactor ---------------------------------------------------------------
 
     def handle(
@@ -202,6 +213,7 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
 
     def close(self) -> None:
         """Stop waiting for the reader, and let it lose whatever it still has."""
+        self._stop_awaiting()
         self._watches.forget(self._number)
         if self._held is None:
             self._give(events.KeysMoved(self._number))
@@ -248,9 +260,11 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         self.turn = Turn(self._watches.lifecycle, self.grants.tags)
         if previous is not None:
             previous.is_over = True
+        if not self._is_awaited:
+            self.turn.is_over = True
 
     def _request_item(self) -> None:
-        if not self.ended.has_fired:
+        if self._is_awaited:
             self._watches.send(events.ItemsFinished(self._number, self._taken_count))
 
 

@@ -29,7 +29,7 @@ class Turn:
     Attributes:
         keys: The keys in the item, or None until the reader has it.
         waiter: The reader's latest wait for the item.
-        is_over: Whether the reader has finished with the item.
+        is_over: Whether the reader has finished, or the subscription has ended.
     """
 
     def __init__(self, member: object, tags: Tags) -> None:
