@@ -16,6 +16,7 @@ from threading import current_thread
 from typing import Any, Generic, Protocol, TypeVar
 
 from msgspec import Struct
+from twisted.internet.defer import Deferred
 
 from gossipchat.cluster.handover import events
 from gossipchat.cluster.member.async_utils import Signal, Unsubscribe, Watchers
@@ -96,19 +97,29 @@ class OwnershipWatches:
         if self._open.pop(number, None) is not None:
             self.send(events.Unfollow(number))
 
-    def release_unread(self, *, is_blocking: bool) -> None:
+    def unable_to_finish(self, *, is_blocking: bool) -> list[OwnershipWatch[Any]]:
         """
-        Before a leave, give up the subscriptions that could not finish with a loss.
+        Return the subscriptions that cannot finish with a loss while the caller waits.
 
         Args:
             is_blocking: Whether the caller's thread will do nothing else meanwhile.
         """
-        for watch in self._open.copy().values():
-            turn = watch.turn
-            is_own = turn is not None and not turn.is_over and turn.is_callers
-            is_blocked = is_blocking and watch.is_read_on_this_thread()
-            if is_own or is_blocked or not watch.has_reader():
-                self.call_soon(watch.close)
+        return [
+            watch
+            for watch in self._open.copy().values()
+            if watch.is_callers_turn()
+            or (is_blocking and watch.is_read_on_this_thread())
+            or not watch.has_reader()
+        ]
+
+    def leave(self, without: Iterable[OwnershipWatch[Any]]) -> Deferred[None]:
+        """On the reactor, make the member leave without awaiting some subscriptions."""
+        # Before the drain, a released key would count as one that nobody follows, so
+        # ``owns`` would be true and its requests would start.
+        leaving = self.lifecycle.leave()
+        for watch in without:
+            watch.close()
+        return leaving
 
     def read_on_this_thread(self) -> list[OwnershipWatch[Any]]:
         """Return the subscriptions whose readers need the caller's thread."""
@@ -184,6 +195,11 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
     def is_read_on_this_thread(self) -> bool:
         """Return whether the reader needs the caller's thread."""
         return self.turn is not None and self.turn.thread is current_thread()
+
+    def is_callers_turn(self) -> bool:
+        """Return whether the member would wait for the caller itself."""
+        turn = self.turn
+        return turn is not None and not turn.is_over and turn.is_callers
 
     def _handle_unsubscribed(self) -> None:
         self._stop_awaiting()
