@@ -5,9 +5,7 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -15,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from queue import Queue
 from threading import Barrier
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 
@@ -31,13 +29,20 @@ from gossipchat import (
     WaitTimeoutError,
 )
 from gossipchat.testing import partition
+from tests.e2e.usage.programs import (
+    TIMEOUT,
+    Process,
+    is_member_process,
+    member_processes_of,
+    read_line,
+    run_program,
+    wait_for,
+)
 
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
 ]
-
-TIMEOUT = 60.0
 
 PRELUDE = """
 import ctypes, os, sys, threading
@@ -117,34 +122,7 @@ with cluster:
         print(cluster.set_tags({"done": "yes"})["done"])
 """
 
-Process: TypeAlias = "subprocess.Popen[str]"
 Start = Callable[..., Process]
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
-def member_processes_of(pid: int) -> set[int]:
-    children: list[str] = []
-    for path in Path(f"/proc/{pid}/task").iterdir():
-        with suppress(OSError):  # The thread has ended.
-            children += (path / "children").read_text().split()
-    return set(filter(is_member_process, map(int, children)))
-
-
-def is_member_process(pid: int) -> bool:
-    with suppress(OSError):
-        return b"library.child" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    return False
-
-
-def read_line(program: Process) -> str:
-    assert program.stdout is not None
-    return program.stdout.readline().strip()
 
 
 def resume(program: Process) -> None:
@@ -163,20 +141,10 @@ def seed() -> Iterator[Cluster]:
 
 @pytest.fixture
 def start(seed: Cluster) -> Iterator[Start]:
-    def kill_group(program: Process) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(program.pid, signal.SIGKILL)
-
     def start(source: str, argument: str = "") -> Process:
-        program = subprocess.Popen(
-            [sys.executable, "-uc", PRELUDE + source, str(seed.address), argument],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            start_new_session=True,
+        program = stack.enter_context(
+            run_program(PRELUDE + source, str(seed.address), argument)
         )
-        stack.enter_context(program)
-        stack.callback(kill_group, program)
         assert read_line(program) == "ready"
         wait_for(lambda: status_of_busy(seed) is Status.ALIVE)
         return program
