@@ -29,6 +29,7 @@ HANDLERS = (
     'query:outer,query:inner=[ "$SERF_QUERY_NAME" = inner ] && echo done ||'
     " gossipchat request inner --member $SERF_SELF_NAME",
     "query:stopped=kill $$",
+    'query:key=printf %s "${GOSSIPCHAT_QUERY_KEY-none}"',
     "query=echo a handler for every query",
 )
 
@@ -73,6 +74,8 @@ def test_node_answers_with_the_exact_output_of_the_handler_that_names_the_reques
     assert anna.run_json("request", "echo", "--key", "k", "--retry") == [
         {"member": "ben", "payload": ""}
     ]
+    for words, key in ((["--key", "a é"], "a é"), ([], "none")):
+        assert anna.run_cli("request", "key", "--tag", "role=w", *words).stdout == key
     assert anna.run_cli("request", "nested", "1").stdout == "done\n"
     assert anna.run_cli("request", "outer").stdout == "done\n"
     refused = anna.run_in_process("request", "other", "--member", "ben")

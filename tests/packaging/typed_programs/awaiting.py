@@ -10,11 +10,17 @@ from gossipchat import (
     IncomingQuery,
     KeyChange,
     NodeStatus,
+    OwnershipChange,
 )
 
 
 async def echo(query: IncomingQuery) -> bytes:
+    assert_type(query.key, bytes | None)
     return query.payload
+
+
+async def save(change: OwnershipChange[str]) -> None:
+    assert_type(change.taken, frozenset[str])
 
 
 async def main() -> None:
@@ -25,6 +31,7 @@ async def main() -> None:
         assert_type(cluster.owns("job"), bool)
         async for moved in cluster.ownership(["job"], min_members=2):
             assert_type(moved.gained, frozenset[str])
+        cluster.subscribe_ownership(save, ["job"])
         cluster.answer("echo", echo)
 
         store = assert_type(await cluster.kv(), AsyncKeyValueStore)

@@ -7,6 +7,7 @@ from gossipchat import (
     Cluster,
     IncomingQuery,
     KeyValueStore,
+    OwnershipChange,
     TwistedKeyValueStore,
 )
 from gossipchat import Clustr as Clustr  # type: ignore[attr-defined]
@@ -16,6 +17,9 @@ async def handle_change(change: Change) -> None: ...
 
 
 async def handle_query(query: IncomingQuery) -> None: ...
+
+
+async def handle_move(change: OwnershipChange[str]) -> None: ...
 
 
 def create() -> None:
@@ -32,6 +36,7 @@ async def use_blocking(cluster: Cluster, store: KeyValueStore) -> None:
     cluster.keyring("instal")  # type: ignore[arg-type]
     cluster.answer("load", handle_query)  # type: ignore[arg-type]
     cluster.subscribe(handle_change)  # type: ignore[arg-type]
+    cluster.subscribe_ownership(handle_move, ["job"])  # type: ignore[arg-type]
     store.put("key", "text")  # type: ignore[arg-type]
     store.get("key").decode()  # type: ignore[union-attr]
     async with cluster:  # type: ignore[attr-defined]
