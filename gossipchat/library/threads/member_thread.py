@@ -117,7 +117,7 @@ class MemberThread:
         """
         if not self._is_finishing or self.is_inherited or is_member_thread():
             return
-        if self._submitting.is_active:
+        if self.is_submitting:
             # In this signal handler, the caller holds a lock that the thread needs.
             return
         deadline = time.monotonic() + END_TIMEOUT
@@ -127,6 +127,11 @@ class MemberThread:
                 break
             time.sleep(END_POLL_INTERVAL)
         self._threads_at_stop = []
+
+    @property
+    def is_submitting(self) -> bool:
+        """Whether the caller is a signal handler that has interrupted ``submit``."""
+        return self._submitting.is_active
 
     @property
     def is_inherited(self) -> bool:
