@@ -302,7 +302,11 @@ def test_the_three_classes_differ_only_in_how_they_wait(
         return {name: each for name, each in members if not name.startswith("_")}
 
     def parameters(method: Any) -> list[inspect.Parameter]:
-        return list(inspect.signature(method).parameters.values())
+        found = dict(inspect.signature(method).parameters)
+        if method.__name__ == "subscribe_ownership":
+            # Except under ``Cluster``, this callback may return an awaitable.
+            found["callback"] = found["callback"].replace(annotation=Any)
+        return list(found.values())
 
     blocking, awaited, twisted = map(methods, classes)
 
