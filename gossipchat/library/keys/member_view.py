@@ -102,7 +102,7 @@ class ProgramView:
 
     def owns(self, key: bytes, tags: Mapping[str, str], min_members: int) -> bool:
         """Return whether the local member owns a key, and holds it if it follows it."""
-        name = self.working_name()
+        name = self._working_name()
         if name is None:
             if self._lifecycle.stage is LifeStage.NEW:
                 raise UsageError("this Cluster has not been started")
@@ -120,7 +120,7 @@ class ProgramView:
         following = [each for each in grants if each.tags == tags and key in each.keys]
         return not following or any(key in each.granted for each in following)
 
-    def working_name(self) -> NodeName | None:
+    def _working_name(self) -> NodeName | None:
         """Return the local member's name, or None while it takes no work."""
         lifecycle = self._lifecycle
         local = lifecycle.member
