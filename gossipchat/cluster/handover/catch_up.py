@@ -10,7 +10,7 @@ from random import Random
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.cluster.handover.contact import Contact, Reason
-from gossipchat.cluster.handover.exchange import Exchange
+from gossipchat.cluster.handover.exchange import ReportExchange
 from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.member_list import MemberList
 
@@ -21,7 +21,7 @@ WITNESSES = 3
 """Number of members that are asked at once, so that a frozen one delays nothing."""
 
 
-class CatchUp:
+class ViewCatchUp:
     """
     The wait of a member whose view may be out of date.
 
@@ -30,7 +30,9 @@ class CatchUp:
         was_answered: Whether any member has replied during the latest wait.
     """
 
-    def __init__(self, members: MemberList, exchange: Exchange, rng: Random) -> None:
+    def __init__(
+        self, members: MemberList, exchange: ReportExchange, rng: Random
+    ) -> None:
         self.since: float | None = None
         self.was_answered = False
         self._members = members

@@ -30,7 +30,7 @@ class Reason(Flag):
     DELAYS_ALL_GAINS = ARRIVAL | REUNION | RETURN
 
 
-class Arrival(Struct, eq=False):
+class ArrivedReport(Struct, eq=False):
     """A report that waits until we have the records and the rows that it names."""
 
     report: Report
@@ -78,7 +78,7 @@ class Contact:
         self.releasing: Container[int] = frozenset()
         self.deadline = -inf
         self.is_awaited = False
-        self.arrivals: list[Arrival] = []
+        self.arrivals: list[ArrivedReport] = []
         self.serial = 0
         self.applied_contest = 0
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.cluster.effects import Count, Moment
-from gossipchat.cluster.handover.contact import Arrival, Contact, Reason
+from gossipchat.cluster.handover.contact import ArrivedReport, Contact, Reason
 from gossipchat.cluster.handover.events import Effect
 from gossipchat.cluster.handover.messages import (
     Record,
@@ -68,7 +68,7 @@ MAX_ARRIVALS = 4
 """Number of waiting reports per member. An honest one has a request and a reply."""
 
 
-class Reporter(Protocol):
+class ReportSource(Protocol):
     """The member's keys, as the exchange needs them."""
 
     @property
@@ -101,7 +101,7 @@ class _Request(NamedTuple):
     serial: int
 
 
-class Exchange:
+class ReportExchange:
     """
     The conversations with the other members.
 
@@ -113,7 +113,7 @@ class Exchange:
     """
 
     def __init__(
-        self, members: MemberList, store: KeyValue | None, reporter: Reporter
+        self, members: MemberList, store: KeyValue | None, reporter: ReportSource
     ) -> None:
         self.contacts: dict[AuthorKey, Contact] = {}
         self.serial = 1
@@ -147,10 +147,9 @@ class Exchange:
         member = self._members.with_key(contact.key)
         return NodeName("") if member is None else member.name
 
-    def introduce(self, contact: Contact) -> None:
-        """Send a contact our record, which the flood may take a second to bring."""
-        about = (self._members.local.name,)
-        self._effects.append(ShareRecords(self.name_of(contact), about))
+    def introduce(self, name: NodeName) -> None:
+        """Send a member our record, which the flood may take a second to bring."""
+        self._effects.append(ShareRecords(name, (self._members.local.name,)))
 
     def review_requests(self) -> None:
         """Have the program's requests checked again that wait for their keys."""
@@ -193,14 +192,16 @@ class Exchange:
         ):
             self._decline(task)
         elif self._reporter.is_following:
-            self._add_arrival(contact, Arrival(replace(report, records=[]), task), now)
+            self._add_arrival(
+                contact, ArrivedReport(replace(report, records=[]), task), now
+            )
         else:
             # A member without keys has nothing to wait for, and so keeps no more.
             no_keys: frozenset[int] = frozenset()
             report = replace(
                 report, releasing=no_keys, contested=no_keys, rows=[], records=[]
             )
-            self._add_arrival(contact, Arrival(report, task), now)
+            self._add_arrival(contact, ArrivedReport(report, task), now)
 
     def _receive_result(self, result: CallResult, now: float) -> None:
         request = cast(_Request, result.token)
@@ -222,7 +223,9 @@ class Exchange:
         contact.retry_at = -inf if contact.is_owed(now) else now + REPEAT_DELAY
         if request.serial >= contact.contested_serial:
             contact.contested = frozenset()
-        self._add_arrival(contact, Arrival(report, question=request.question), now)
+        self._add_arrival(
+            contact, ArrivedReport(report, question=request.question), now
+        )
 
     def _decode(self, data: bytes) -> Report | None:
         try:
@@ -231,7 +234,9 @@ class Exchange:
             self._effects.append(Count("dropped.report_malformed"))
             return None
 
-    def _add_arrival(self, contact: Contact, arrival: Arrival, now: float) -> None:
+    def _add_arrival(
+        self, contact: Contact, arrival: ArrivedReport, now: float
+    ) -> None:
         if len(contact.arrivals) == MAX_ARRIVALS:
             self._decline(contact.arrivals.pop(0).task)
         contact.arrivals.append(arrival)
@@ -256,7 +261,9 @@ class Exchange:
                     contact.arrivals.remove(arrival)
                     self._use(contact, arrival, now)
 
-    def _is_reply_awaited(self, contact: Contact, reply: Arrival, now: float) -> bool:
+    def _is_reply_awaited(
+        self, contact: Contact, reply: ArrivedReport, now: float
+    ) -> bool:
         if not contact.reasons or reply.question != contact.question:
             return False
         member = self._members.with_key(contact.key)
@@ -292,7 +299,7 @@ class Exchange:
         row = self._store.table.get(version.key)
         return row is not None and row.version >= (version.order_key, version.run)
 
-    def _use(self, contact: Contact, arrival: Arrival, now: float) -> None:
+    def _use(self, contact: Contact, arrival: ArrivedReport, now: float) -> None:
         report = arrival.report
         self.has_news = True
         if report.serial > contact.serial:
@@ -332,7 +339,7 @@ class Exchange:
         report = self._report_for(contact, now)
         request = _Request(contact, contact.question, report.serial)
         self._requests[contact] = request
-        self.introduce(contact)
+        self.introduce(self.name_of(contact))
         call = Call(
             token=request,
             name=HANDOVER_NAME,

@@ -14,14 +14,15 @@ Members that did not reach each other compare their keys when they meet again.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from itertools import islice
 from math import inf
 from random import Random
 
 from gossipchat.base.containers import BoundedDict
 from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.cluster.handover.catch_up import CatchUp
+from gossipchat.cluster.handover.catch_up import ViewCatchUp
 from gossipchat.cluster.handover.contact import Contact, Reason
-from gossipchat.cluster.handover.exchange import Exchange
+from gossipchat.cluster.handover.exchange import ReportExchange
 from gossipchat.cluster.handover.holding import Holding
 from gossipchat.cluster.handover.messages import Report, pack_digests
 from gossipchat.cluster.kv.machine import KeyValue
@@ -50,6 +51,10 @@ REUNION_TIME = 5.0
 """Seconds after a pause or a partition in which this member may still learn of the
 followers that have joined meanwhile."""
 
+MAX_INTRODUCTIONS = 64
+"""Number of members to which the first follower sends its record. Seeds are among the
+first that a member lists."""
+
 MAX_GRACE = 86_400
 
 Offers = Mapping[NodeName, Mapping[str, str] | None]
@@ -58,7 +63,7 @@ Offers = Mapping[NodeName, Mapping[str, str] | None]
 
 class Followers:
     """
-    This member's dealings with the others. It is the ``Reporter`` of its exchange.
+    This member's dealings with the others. It is the ``ReportSource`` of its exchange.
 
     Args:
         members: The member list.
@@ -81,8 +86,8 @@ class Followers:
         grace: float,
         rng: Random,
     ) -> None:
-        self.exchange = Exchange(members, store, self)
-        self.catch_up = CatchUp(members, self.exchange, rng)
+        self.exchange = ReportExchange(members, store, self)
+        self.catch_up = ViewCatchUp(members, self.exchange, rng)
         self.takes_work = False
         self._members = members
         self._holdings = holdings
@@ -320,12 +325,20 @@ class Followers:
             return
         if followed.claimant is not None:
             self._ask_followers(Reason.ARRIVAL, now)
+            if not self._followers():
+                self._introduce_first_follower()
         elif _matches(_offer_of(self._members.local), holding.tags):
             if self._may_be_minority(holding, offers):
                 holding.take_away(lost, now)
         elif lost:
             for contact in self._followers():
-                self.exchange.introduce(contact)
+                self.exchange.introduce(self.exchange.name_of(contact))
+
+    def _introduce_first_follower(self) -> None:
+        """Tell the possible seeds about us, as no follower can tell the next one."""
+        live = (each for each in self._members.nodes().values() if each.is_live)
+        for member in islice(live, MAX_INTRODUCTIONS):
+            self.exchange.introduce(member.name)
 
     def _may_be_minority(self, holding: Holding, changed: Container[NodeName]) -> bool:
         """Return whether others may have the ``min_members`` that we have just lost."""

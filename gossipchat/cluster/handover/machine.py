@@ -98,14 +98,19 @@ class Handover:
                 for command in event.items:
                     self._carry_out(command, now)
                 self._advance(moment)
+                # Reports wait until membership has applied any change of our tag.
+                self._start_timer(now, now)
             case events.ConfirmListing(timeout):
                 self._followers.catch_up.begin(now, now + timeout)
-                self._advance(moment)
+                self._start_timer(now, now)
             case Started():
                 self._advance(moment)
+                self._start_timer(self._next_turn(now), now)
             case TimerFired(due_at) if due_at == self._timer_at:
                 self._timer_at = inf
                 self._advance(moment)
+                self._exchange.send(now)
+                self._start_timer(self._next_turn(now), now)
         effects = self._effects
         self._effects = []
         return effects + self._exchange.take_effects()
@@ -230,8 +235,6 @@ class Handover:
                 self._followers.inform_successors(self._candidates, now)
             if not self._serving.is_idle:
                 self._exchange.review_requests()
-        self._exchange.send(now)
-        self._start_timer(self._next_turn(now), now)
 
     def _move_keys(self, holding: Holding, now: float) -> None:
         is_stale = self._is_stale_for(holding.tags, now)

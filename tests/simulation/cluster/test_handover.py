@@ -1,6 +1,7 @@
 """Test the handover of keys between simulated workers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
+from typing import Any
 
 import pytest
 
@@ -31,7 +32,15 @@ KEYS = tuple(b"key-%d" % number for number in range(60))
 class Program:
     """A follower that records its items, and finishes with them unless it is stuck."""
 
-    def __init__(self, cluster, name, *, grace=GRACE, follows=True, min_members=1):
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        name: str,
+        *,
+        grace: float | None = GRACE,
+        follows: bool = True,
+        min_members: int = 1,
+    ) -> None:
         cluster.grace = grace
         tags = {KIND_TAG: EPHEMERAL_KIND, **ROLE}
         self.node = cluster.start(name, ["seed"], tags=tags)
@@ -41,12 +50,12 @@ class Program:
         self.is_stuck = False
         self.finish: Callable[[], None] = lambda: None
         if follows:
-            self.node.keys.follow(self._move, KEYS, tags=TAGS, min_members=min_members)
+            self.node.keys.follow(self.move, KEYS, tags=TAGS, min_members=min_members)
         cluster.run(0.1)
         if grace is not None:
             self.node.keys.send(TakeWork())
 
-    def _move(self, item, finish):
+    def move(self, item: KeysMoved, finish: Callable[[], None]) -> None:
         self.items.append(item)
         self.held = (self.held - item.lost) | item.gained
         self.finish = finish
@@ -54,15 +63,15 @@ class Program:
             finish()
 
     @property
-    def lost(self):
+    def lost(self) -> set[bytes]:
         return {key for item in self.items for key in item.lost}
 
     @property
-    def taken(self):
+    def taken(self) -> set[bytes]:
         return {key for item in self.items for key in item.taken}
 
 
-def start(names, **options):
+def start(names: str, **options: Any) -> tuple[SimulatedCluster, list[Program]]:
     cluster = SimulatedCluster(seed=0)
     cluster.kv_config = KvConfig()
     cluster.grace = GRACE
@@ -74,22 +83,22 @@ def start(names, **options):
     return cluster, programs
 
 
-def share(name, names):
+def share(name: str, names: Iterable[str]) -> set[bytes]:
     return {key for key in KEYS if owner_of(key, list(names)) == name}
 
 
-def until_dead(cluster, name, observer="seed"):
+def until_dead(cluster: SimulatedCluster, name: str, observer: str = "seed") -> None:
     node = cluster.nodes[observer]
     assert cluster.run_until(lambda: node.status_of(name) is Status.DEAD, timeout=60)
 
 
-def call(cluster, key, **options):
+def call(cluster: SimulatedCluster, key: bytes, **options: Any) -> Hashable:
     return cluster.nodes["seed"].requests.call(
         "echo", b"hi", key=key, tags=TAGS, **options
     )
 
 
-def result_of(cluster, token):
+def result_of(cluster: SimulatedCluster, token: Hashable) -> Any:
     return cluster.nodes["seed"].requests.results.get(token)
 
 
@@ -177,10 +186,10 @@ def test_loss_behind_a_hanging_handler_comes_in_time_to_save() -> None:
 
 def test_gain_and_leave_wait_for_rows_that_are_slow_to_arrive() -> None:
     cluster, (a, b) = start("ab")
-    held_back = []
+    held_back: list[SendFrames] = []
     send_frames = a.node._effect_handlers[SendFrames]
 
-    def delay_rows(effect):
+    def delay_rows(effect: SendFrames) -> None:
         is_delayed = held_back or any(isinstance(each, Rows) for each in effect.frames)
         (held_back.append if is_delayed else send_frames)(effect)
 
@@ -216,6 +225,21 @@ def test_newcomer_waits_for_a_suspect_that_its_seed_does_not_name() -> None:
 
     assert c.held == share("c", "abc")
     assert a.taken == set()
+
+
+def test_newcomer_asks_a_member_that_has_only_just_subscribed() -> None:
+    cluster, (a,) = start("a", follows=False)
+    for number in range(10):  # This uses up the flood's burst.
+        a.node.handle(TagsRequest(request_id=object(), put={"load": str(number)}))
+        cluster.run(0.01)
+    a.is_stuck = True
+    a.node.keys.follow(a.move, KEYS, tags=TAGS)
+    cluster.run(0.005)
+
+    b = Program(cluster, "b")
+    cluster.run(3)
+
+    assert (a.held, b.held) == (set(KEYS), set())
 
 
 def test_keys_are_handed_over_across_a_detour() -> None:
@@ -319,7 +343,7 @@ def test_follower_without_its_min_members_refuses_requests() -> None:
 
 def test_members_that_follow_no_keys_send_nothing_for_a_join_or_a_leave() -> None:
     cluster, (a, _) = start("ab", follows=False)
-    sent = []
+    sent: list[type] = []
     cluster.on_effect = lambda node, effect: sent.append(type(effect))
 
     Program(cluster, "c", follows=False)
