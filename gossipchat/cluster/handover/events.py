@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from gossipchat.cluster import effects as shared
-from gossipchat.cluster.kv.events import FlushRequest
+from gossipchat.cluster.kv.events import FlushExpected, FlushRequest
 from gossipchat.cluster.membership.events import ShareRecords, TagsRequest
 from gossipchat.cluster.requests.events import InternalInput, Submitted, Tags
 
@@ -108,6 +108,7 @@ Effect = (
     | Submitted
     | ShareRecords
     | TagsRequest
+    | FlushExpected
     | FlushRequest
     | shared.StartTimer
     | shared.Count

@@ -18,7 +18,7 @@ from gossipchat.cluster.handover.contact import Reason
 from gossipchat.cluster.handover.events import OVERDUE_COUNTER, Effect
 from gossipchat.cluster.handover.followers import Followers
 from gossipchat.cluster.handover.holding import HANDLERS_SHARE, Holding
-from gossipchat.cluster.kv.events import FlushRequest
+from gossipchat.cluster.kv.events import FlushExpected, FlushRequest
 from gossipchat.cluster.kv.machine import KeyValue
 from gossipchat.cluster.membership.events import Status, TagsRequest
 from gossipchat.cluster.membership.identity import FOLLOWER_TAG
@@ -280,6 +280,8 @@ class Handover:
             )
         if may_be_dead:
             holding.take_away(keys - holding.granted, now)
+        if self._store is not None and not keys.isdisjoint(holding.releasing):
+            self._effects.append(FlushExpected(self._grace))
         return holding.take_losses(keys)
 
     def _expire(self, now: float) -> None:

@@ -61,6 +61,12 @@ class FlushRequest(Struct, frozen=True):
     """A program is waiting for a neighbor to store the writes requested so far."""
 
 
+class FlushExpected(Struct, frozen=True):
+    """A program is saving keys, and a ``FlushRequest`` follows within some seconds."""
+
+    seconds: float
+
+
 class KeyValueFrameReceived(Struct, frozen=True):
     """A neighbor has sent one of the store's frames."""
 
@@ -75,7 +81,7 @@ class SaveFinished(Struct, frozen=True):
     """A message for the user, if nothing could be saved."""
 
 
-DriverEvent = OpenRequest | WriteRequest | FlushRequest | SaveFinished
+DriverEvent = OpenRequest | WriteRequest | FlushRequest | FlushExpected | SaveFinished
 """The events that come from the driver, and concern only the store."""
 
 Event = (

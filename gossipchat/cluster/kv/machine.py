@@ -274,6 +274,8 @@ class KeyValue:
                 return self._write(event, moment)
             case events.FlushRequest():
                 self._hasten_writes()
+            case events.FlushExpected(seconds):
+                self._pacer.expect_flush(by=moment.now + seconds)
             case events.SaveFinished(error):
                 return self._finish_save(error, moment)
             case _:

@@ -351,7 +351,7 @@ def test_members_that_follow_no_keys_send_nothing_for_a_join_or_a_leave() -> Non
     cluster.run(30)
 
     assert {DialTransfer, ShareRecords}.isdisjoint(sent)
-    assert FOLLOWER_TAG not in a.node.member("a").tags
+    assert FOLLOWER_TAG not in a.node.running_peer.membership.view.local.tags
 
 
 def test_member_of_an_earlier_release_is_never_awaited() -> None:
