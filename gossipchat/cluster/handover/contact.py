@@ -60,6 +60,7 @@ class Contact:
         asked_at: When it last asked about keys.
         contested: What we have held while we did not list it, until it knows.
         contested_serial: Our serial number when that set was made.
+        contest_at: When to send it that set, unless it has asked by then.
         awaits_release: Whether we have told it of keys that we still hold.
         owed_serial: The serial number of ours from which a report must reach it.
         confirmed_serial: That of our latest request to which it has replied.
@@ -85,6 +86,7 @@ class Contact:
         self.asked_at = -inf
         self.contested: Digests = frozenset()
         self.contested_serial = 0
+        self.contest_at = inf
         self.awaits_release = False
         self.owed_serial = 0
         self.confirmed_serial = 0
@@ -119,6 +121,11 @@ class Contact:
             self.owed_serial = serial
             self.owed_until = until
             self.retry_at = -inf
+
+    def settle_contest(self) -> None:
+        """Note that it knows the ``contested`` keys, which it may gain from now on."""
+        self.contested = frozenset()
+        self.contest_at = inf
 
     def stop_waiting(self, *, keep: Reason = Reason.CATCH_UP) -> None:
         """Assume that it holds no keys."""

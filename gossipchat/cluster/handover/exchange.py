@@ -79,10 +79,6 @@ class ReportSource(Protocol):
     def is_following(self) -> bool:
         """Whether the member has any subscription."""
 
-    @property
-    def has_released(self) -> bool:
-        """Whether the member has ever released a key that its program had."""
-
     def releasing(self) -> tuple[Collection[int], float]:
         """Return the keys that are held but not owned, and when the last is due."""
 
@@ -123,6 +119,9 @@ class ReportExchange:
         self._local_key = cast(AuthorKey, members.local.key)
         self._reporter = reporter
         self._requests: dict[Contact, _Request] = {}
+        self._saved: list[RowVersion] = []
+        """The rows that had been written at the latest release."""
+        self._saved_until = -inf
         self._effects: list[Effect] = []
         self._submissions: list[Submission] = []
 
@@ -150,6 +149,11 @@ class ReportExchange:
     def introduce(self, name: NodeName) -> None:
         """Send a member our record, which the flood may take a second to bring."""
         self._effects.append(ShareRecords(name, (self._members.local.name,)))
+
+    def note_release(self, now: float, until: float) -> None:
+        """Name the rows that have been written by now in the reports up to a time."""
+        self._saved = self._versions_since(now)
+        self._saved_until = until
 
     def review_requests(self) -> None:
         """Have the program's requests checked again that wait for their keys."""
@@ -222,7 +226,7 @@ class ReportExchange:
         contact.confirmed_serial = request.serial
         contact.retry_at = -inf if contact.is_owed(now) else now + REPEAT_DELAY
         if request.serial >= contact.contested_serial:
-            contact.contested = frozenset()
+            contact.settle_contest()
         self._add_arrival(
             contact, ArrivedReport(report, question=request.question), now
         )
@@ -241,9 +245,10 @@ class ReportExchange:
             self._decline(contact.arrivals.pop(0).task)
         contact.arrivals.append(arrival)
         report = arrival.report
-        if report.contested_serial > contact.applied_contest:
+        contested = unpack_digests(report.contested)
+        if contested and report.contested_serial > contact.applied_contest:
             contact.applied_contest = report.contested_serial
-            self._reporter.handle_contest(unpack_digests(report.contested), now)
+            self._reporter.handle_contest(contested, now)
 
     def use_reports(self, moment: Moment) -> None:
         """Use the reports whose records and rows are here, and drop useless ones."""
@@ -325,6 +330,9 @@ class ReportExchange:
     def send(self, now: float) -> None:
         """Send the requests that are due."""
         for contact in self.contacts.values():
+            if now >= contact.contest_at:
+                contact.contest_at = inf
+                contact.owe(contact.contested_serial, now + 2 * CALL_TIMEOUT)
             request = self._requests.get(contact)
             if request is not None and request.question != contact.question:
                 self._cancel(contact)
@@ -364,6 +372,9 @@ class ReportExchange:
         records = [record_of(key, member) for key, member in others]
         reply = encode_report(self._report_for(contact, now, asked, records))
         self._submissions.append(TaskFinished(task, RequestOutcome.OK, reply))
+        if Reason.REUNION not in contact.reasons:
+            # It is most likely new, and needs no request of ours to make sure.
+            contact.settle_contest()
 
     def _unknown_to_newcomer(
         self, newcomer: Contact, now: float
@@ -409,18 +420,16 @@ class ReportExchange:
     def _rows_for(
         self, contact: Contact, now: float, asked: Report | None
     ) -> list[RowVersion]:
-        if self._store is None:
-            return []
-        since = now - SPREADING_TIME
         if asked is not None and asked.missed_ms is not None:
-            return versions_of(
-                self._store.rows_to_pass_on(since - asked.missed_ms / 1000)
-            )
+            return self._versions_since(now - asked.missed_ms / 1000)
         # Until it has confirmed a release, any report may be the first to show that.
         is_needed = contact.is_owed(now) or (asked is not None and asked.wants_rows)
-        if is_needed and self._reporter.has_released:
-            return versions_of(self._store.rows_to_pass_on(since))
-        return []
+        return self._saved if is_needed and now < self._saved_until else []
+
+    def _versions_since(self, time: float) -> list[RowVersion]:
+        if self._store is None:
+            return []
+        return versions_of(self._store.rows_to_pass_on(time - SPREADING_TIME))
 
     def _cancel(self, contact: Contact) -> None:
         if request := self._requests.pop(contact, None):

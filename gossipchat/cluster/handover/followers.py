@@ -51,6 +51,10 @@ REUNION_TIME = 5.0
 """Seconds after a pause or a partition in which this member may still learn of the
 followers that have joined meanwhile."""
 
+CONTEST_DELAY = 1.0
+"""Seconds that a follower gets to ask us, as a newcomer does, before we tell it which
+keys we hold. It may come from another cluster."""
+
 MAX_INTRODUCTIONS = 64
 """Number of members to which the first follower sends its record. Seeds are among the
 first that a member lists."""
@@ -117,11 +121,6 @@ class Followers:
         """Whether the member has any subscription."""
         return bool(self._holdings)
 
-    @property
-    def has_released(self) -> bool:
-        """Whether the member has ever released a key that its program had."""
-        return self._release_serial > 0
-
     def releasing(self) -> tuple[Collection[int], float]:
         """Return the keys that are held but not owned, and when the last is due."""
         digests: set[int] = set()
@@ -186,6 +185,7 @@ class Followers:
         """Send a report to the members that are waiting for keys."""
         self._released_at.update({(key, holding.tags): now for key in keys})
         self._release_serial = self.exchange.serial
+        self.exchange.note_release(now, until=self._end_of_sending(now))
         for contact in self._contacts.values():
             if contact.awaits_release:
                 contact.awaits_release = False
@@ -269,6 +269,8 @@ class Followers:
     def _greet(self, contact: Contact, now: float) -> None:
         """Compare keys with a follower that has appeared, in case it is not new."""
         absent_since = self._absent_since.pop(contact.run, None)
+        if absent_since is not None:
+            self._healed_at = now  # The list may have forgotten it.
         if absent_since is not None or self._may_have_missed_joins(now):
             self._ask(contact, Reason.REUNION, now)
         elif self.is_asking(Reason.DELAYS_ALL_GAINS):
@@ -282,7 +284,7 @@ class Followers:
         if contested:
             contact.contested = pack_digests(contested)
             contact.contested_serial = self.exchange.serial
-            contact.owe(self.exchange.serial, self._end_of_sending(now))
+            contact.contest_at = now + CONTEST_DELAY
 
     def _may_have_missed_joins(self, now: float) -> bool:
         """Return whether an unknown follower may have gained our keys unnoticed."""

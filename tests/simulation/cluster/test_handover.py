@@ -316,6 +316,21 @@ def test_both_sides_of_a_partition_get_taken() -> None:
     assert (a.held, b.held) == (share("a", "ab"), share("b", "ab"))
 
 
+def test_workers_of_two_clusters_that_merge_get_taken() -> None:
+    cluster, (a,) = start("a")
+    cluster.add_node("b", hostname="b")
+    cluster.partition(["a", "seed"], ["b"])
+    b = Program(cluster, "b")
+    cluster.run(10)
+    assert a.held == b.held == set(KEYS)
+
+    cluster.heal()
+    cluster.run(60)
+
+    assert a.taken >= a.held == share("a", "ab")
+    assert b.taken >= b.held == share("b", "ab")
+
+
 def test_majority_keeps_its_keys_when_a_cut_off_member_returns() -> None:
     cluster, (a, b, c) = start("abc", min_members=2)
     cluster.partition(["c"], ["a", "b", "seed"])
