@@ -1465,14 +1465,19 @@ class SimulatedNode(Process):
             self._transfer_handshakes.add(dial)
             self._after_handshake(partial(self._finish_transfer_dial, dial))
 
-    def _finish_transfer_dial(self, dial: DialTransfer) -> None:
-        self._transfer_handshakes.remove(dial)
+    def _finish_transfer_dial(
+        self, dial: DialTransfer, retries_left: int = MAX_DIAL_RETRIES
+    ) -> None:
         target = self.cluster.node_at(dial.address, self.site)
-        fail = partial(self.handle, TransferDialFailed(dial.peer))
-        if target is None or not self._can_reach(target):
-            self.call_later(MAX_DIAL_RETRIES * DIAL_RETRY_DELAY, fail)
-        elif not target.is_running or target.key != dial.peer:
-            fail()
+        if target is not None and not self._can_reach(target):
+            target = None
+        if target is None and retries_left:
+            retry = partial(self._finish_transfer_dial, dial, retries_left - 1)
+            self.call_later(DIAL_RETRY_DELAY, retry)
+            return
+        self._transfer_handshakes.remove(dial)
+        if target is None or not target.is_running or target.key != dial.peer:
+            self.handle(TransferDialFailed(dial.peer))
         else:
             self.cluster.links.connect(self.files, target.files)
 

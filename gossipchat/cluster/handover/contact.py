@@ -123,7 +123,7 @@ class Contact:
             self.retry_at = -inf
 
     def settle_contest(self) -> None:
-        """Note that it knows the ``contested`` keys, which it may gain from now on."""
+        """Note that it knows the ``contested`` keys, or that it holds none."""
         self.contested = frozenset()
         self.contest_at = inf
 

@@ -79,6 +79,10 @@ class ReportSource(Protocol):
     def is_following(self) -> bool:
         """Whether the member has any subscription."""
 
+    @property
+    def holds_keys(self) -> bool:
+        """Whether the member holds any key."""
+
     def releasing(self) -> tuple[Collection[int], float]:
         """Return the keys that are held but not owned, and when the last is due."""
 
@@ -359,6 +363,8 @@ class ReportExchange:
         self._submissions.append(call)
 
     def _reply(self, contact: Contact, task: Task, asked: Report, now: float) -> None:
+        if not asked.holds_keys:
+            contact.settle_contest()
         others: list[tuple[AuthorKey, ListedMember]] = []
         if asked.missed_ms is not None:
             others = [each for each in self._members.nodes().items() if each[1].is_live]
@@ -372,9 +378,6 @@ class ReportExchange:
         records = [record_of(key, member) for key, member in others]
         reply = encode_report(self._report_for(contact, now, asked, records))
         self._submissions.append(TaskFinished(task, RequestOutcome.OK, reply))
-        if Reason.REUNION not in contact.reasons:
-            # It is most likely new, and needs no request of ours to make sure.
-            contact.settle_contest()
 
     def _unknown_to_newcomer(
         self, newcomer: Contact, now: float
@@ -413,6 +416,7 @@ class ReportExchange:
             rows=self._rows_for(contact, now, asked),
             records=list(records),
             is_stale=stale_since is not None,
+            holds_keys=self._reporter.holds_keys,
             wants_rows=contact.may_hold_keys,
             missed_ms=missed_ms,
         )

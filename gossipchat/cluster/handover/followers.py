@@ -108,6 +108,8 @@ class Followers:
         self._has_lost_follower = False
         """Whether a follower has gone since this member was paused."""
         self._resumed_at = -inf
+        self._revived_at = -inf
+        """When this member last learned that it had been declared dead."""
         self._healed_at = -inf
         """When a member last returned from the dead."""
 
@@ -121,6 +123,16 @@ class Followers:
         """Whether the member has any subscription."""
         return bool(self._holdings)
 
+    @property
+    def is_interested(self) -> bool:
+        """Whether a change of the member list can matter."""
+        return bool(self._holdings or self._gained_at or self._contacts)
+
+    @property
+    def holds_keys(self) -> bool:
+        """Whether the member holds any key."""
+        return any(each.granted or each.releasing for each in self._holdings)
+
     def releasing(self) -> tuple[Collection[int], float]:
         """Return the keys that are held but not owned, and when the last is due."""
         digests: set[int] = set()
@@ -132,7 +144,10 @@ class Followers:
 
     def is_asking(self, reason: Reason) -> bool:
         """Return whether a report is awaited for any of some reasons."""
-        return any(each.reasons & reason for each in self._contacts.values())
+        return bool(self._asked(reason))
+
+    def _asked(self, reason: Reason) -> list[Contact]:
+        return [each for each in self._contacts.values() if each.reasons & reason]
 
     def owes_successors(self, now: float) -> bool:
         """Return whether a next owner has yet to confirm a leaver's last report."""
@@ -148,13 +163,18 @@ class Followers:
         offers = {member.name: _offer_of(member) for member in self._members}
         self._update_holding(holding, offers, now)
 
-    def stop_following(self) -> None:
+    def stop_waiting(self) -> None:
         """Stop waiting for anyone, because the last subscription has ended."""
+        for contact in self._contacts.values():
+            contact.stop_waiting()
+
+    def stop_following(self) -> None:
+        """Forget the keys and the followers, which a member that drains never does."""
         self._gained_at.clear()
         self._absent_since.clear()
         for contact in self._contacts.values():
             contact.is_follower = False
-            contact.stop_waiting()
+            contact.settle_contest()
 
     def free_keys(self, holding: Holding) -> set[bytes]:
         """Return the waiting keys that nobody can hold, and ask about the others."""
@@ -242,7 +262,7 @@ class Followers:
         known = self._contacts.get(key)
         if known is not None and known.run != run:
             self._handle_gone(known, now)
-        if member is None or not self._holdings:
+        if member is None or not (self._holdings or self._gained_at):
             return
         if FOLLOWER_TAG not in member.tags:
             if known is not None and known.is_follower:
@@ -271,10 +291,13 @@ class Followers:
         absent_since = self._absent_since.pop(contact.run, None)
         if absent_since is not None:
             self._healed_at = now  # The list may have forgotten it.
-        if absent_since is not None or self._may_have_missed_joins(now):
+        if now < self._revived_at + REUNION_TIME:
+            self._ask(contact, Reason.RETURN, now)
+        elif absent_since is not None or self._may_have_missed_joins(now):
             self._ask(contact, Reason.REUNION, now)
-        elif self.is_asking(Reason.DELAYS_ALL_GAINS):
-            self._ask(contact, Reason.ARRIVAL, now)
+        elif asked := self._asked(Reason.DELAYS_ALL_GAINS):
+            # It belongs to the move that has begun, and shares that deadline.
+            contact.ask(Reason.ARRIVAL, max(each.deadline for each in asked))
         if absent_since is None and now < self._resumed_at + REUNION_TIME:
             return  # It has joined during our pause, in which we did no work.
         since = -inf if absent_since is None else absent_since
@@ -378,9 +401,10 @@ class Followers:
                 contact.ask(contact.reasons)
 
     def _handle_own_death(self, now: float) -> None:
-        holdings = self._holdings
-        if not any(holding.granted or holding.releasing for holding in holdings):
+        if not self.holds_keys:
             return
+        self._revived_at = now
+        holdings = self._holdings
         if self._has_lost_follower:
             self._take_all_away(now)
         # An earlier release follows keys without the tag.

@@ -87,7 +87,7 @@ class Handover:
             self._followers.handle_pause(self._active_at, now)
         self._active_at = now
         match event:
-            case MembersChanged() if self._holdings or self._exchange.contacts:
+            case MembersChanged() if self._followers.is_interested:
                 self._followers.follow_members(event, now)
                 self._exchange.has_news = True
                 self._start_timer(now, now)
@@ -189,8 +189,9 @@ class Handover:
         self._note_release(holding, holding.releasing, now)
         if self._holdings:
             return
-        self._followers.stop_following()
+        self._followers.stop_waiting()
         if not self._is_draining:
+            self._followers.stop_following()
             drop = (FOLLOWER_TAG,)
             self._effects.append(TagsRequest(request_id=None, put={}, drop=drop))
 

@@ -71,6 +71,7 @@ class Report(Struct, frozen=True, array_like=True, kw_only=True):
     """In a reply, other members that the receiver has to know."""
     is_stale: bool
     """Whether the sender has been paused, and has not caught up."""
+    holds_keys: bool
     wants_rows: bool
     """In a request, whether the sender is waiting for keys."""
     missed_ms: U63 | None
