@@ -337,6 +337,20 @@ class ReaderTests(HandoverTestCase):
 
 
 class SubscriptionTests(HandoverTestCase):
+    async def test_seed_never_lists_an_early_subscriber_as_following_no_keys(
+        self,
+    ) -> None:
+        """A worker that joined at that moment would not ask it for its keys."""
+        seed = await self.start_member("observer")
+        changes = seed.changes()
+        worker = TwistedCluster(name="worker", seeds=[str(seed.address)])
+        self.addCleanup(worker.abort)
+        worker.subscribe_ownership(lambda _: None, [KEY])
+
+        await worker.start()
+
+        self.assertIn("gc-keys", (await anext(changes)).member.tags)
+
     async def test_stopped_and_discarded_iterators_release_without_a_loss(self) -> None:
         old = self.create("second")
         stopped = old.cluster.ownership([KEY], WORKER)

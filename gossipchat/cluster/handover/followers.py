@@ -98,7 +98,7 @@ class Followers:
         self._grace = grace
         self._contacts = self.exchange.contacts
         self._gained_at: dict[int, float] = {}
-        """When each key was last granted, by its digest."""
+        """When the program last gained each key, by its digest."""
         self._released_at: dict[tuple[bytes, Tags], float] = {}
         self._release_serial = 0
         """The serial number of the first report after the latest release."""
@@ -197,7 +197,7 @@ class Followers:
             held |= holding.followed.won_by(name, holding.waiting)
         return held
 
-    def note_grant(self, holding: Holding, keys: Iterable[bytes], now: float) -> None:
+    def note_gain(self, holding: Holding, keys: Iterable[bytes], now: float) -> None:
         """Remember a gain, in case an absent member has the same keys."""
         self._gained_at.update(dict.fromkeys(map(holding.digest, keys), now))
 
@@ -303,7 +303,7 @@ class Followers:
         since = -inf if absent_since is None else absent_since
         contested = {each for each, time in self._gained_at.items() if time >= since}
         for holding in self._holdings:
-            contested.update(map(holding.digest, holding.granted))
+            contested.update(map(holding.digest, holding.granted & holding.given))
         if contested:
             contact.contested = pack_digests(contested)
             contact.contested_serial = self.exchange.serial

@@ -32,6 +32,7 @@ class Holding:
         granted: The owned keys that the member holds.
         loading: For each of those that is not ready, the time of its grant.
         releasing: For each key that is held but not owned, the time of its loss.
+        given: The keys that the program has gained, and has not been told to let go.
     """
 
     def __init__(self, follow: Follow, grace: float) -> None:
@@ -43,12 +44,11 @@ class Holding:
         self.granted: set[bytes] = set()
         self.loading: dict[bytes, float] = {}
         self.releasing: dict[bytes, float] = {}
+        self.given: set[bytes] = set()
         self._grace = grace
         self._digests: dict[bytes, int] = {}
-        self._given: set[bytes] = set()
-        """The keys that the program has gained, and has not been told to let go."""
         self._losses: set[bytes] = set()
-        """Those of them that it has yet to get in ``lost``."""
+        """The given keys that the program has yet to get in ``lost``."""
         self._taken: set[bytes] = set()
         self._item = KeysMoved(self.number)
         """The latest item."""
@@ -124,7 +124,7 @@ class Holding:
         for key in keys:
             self.loading.pop(key, None)
         # A key that the program has not been given is released at once.
-        given = (keys & self._given) - self._losses
+        given = (keys & self.given) - self._losses
         self._losses |= given
         self.releasing.update(dict.fromkeys(given, now))
 
@@ -178,7 +178,7 @@ class Holding:
     def take_losses(self, keys: set[bytes]) -> KeysMoved:
         """Return the item for the ``due_losses``."""
         taken = keys & self._taken
-        self._given -= keys
+        self.given -= keys
         self._losses -= keys
         self._taken -= keys
         self._has_gains = True
@@ -190,10 +190,10 @@ class Holding:
         if not self._is_wanted or (self.has_begun and not self._has_gains):
             return None
         self._has_gains = False
-        gained = self.granted - self._given
+        gained = self.granted - self.given
         if not gained and (self.has_begun or self.waiting):
             return None
-        self._given |= gained
+        self.given |= gained
         return self._give(KeysMoved(self.number, gained=frozenset(gained)))
 
     def _give(self, item: KeysMoved) -> KeysMoved:

@@ -244,6 +244,8 @@ class Handover:
         item = self._next_losses(holding, now) if holding.has_due_losses else None
         if item is None and not is_stale:
             item = holding.take_gains()
+        if item is not None:
+            self._followers.note_gain(holding, item.gained, now)
         self._effects += filter(None, (holding.take_granted(), item))
         if self._is_draining and not holding.releasing:
             self._unfollow(holding, now)
@@ -262,7 +264,6 @@ class Handover:
             if responding < holding.min_members:
                 return
         holding.grant(free, now)
-        self._followers.note_grant(holding, free, now)
 
     def _next_losses(self, holding: Holding, now: float) -> events.KeysMoved | None:
         def is_running(key: bytes) -> bool:

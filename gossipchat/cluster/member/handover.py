@@ -26,8 +26,8 @@ WARNING_SECONDS = 300.0
 """Seconds for which the status shows the latest incomplete handover."""
 
 NO_ROOM_FOR_TAG = (
-    f"this member's tags leave no room for {FOLLOWER_TAG}, so other members take its"
-    " keys without waiting; shorten the tags by 12 bytes"
+    f"Its tags leave no room for {FOLLOWER_TAG}, so other members take its keys without"
+    " waiting. Shorten the tags by 12 bytes."
 )
 
 
@@ -49,10 +49,12 @@ class HandoverService:
 
     Attributes:
         news: Notified with what the program has to know.
+        starting: Notified once commands can be submitted, before the first join.
     """
 
     def __init__(self, member: HandoverOwner) -> None:
         self.news: Watchers[events.News] = Watchers()
+        self.starting: Watchers[None] = Watchers()
         self._member = member
         self._reactor = member.transport.reactor
         self._clearing = CoalescedCall(self._reactor, self._clear_warning)
@@ -112,7 +114,11 @@ class HandoverService:
     def _check_tag(self) -> None:
         tags = self._member.peer.membership.view.local.tags
         if self._machine.needs_tag and FOLLOWER_TAG not in tags:
-            problem = HANDOVER_INCOMPLETE.problem(NO_ROOM_FOR_TAG, subject=FOLLOWER_TAG)
+            problem = HANDOVER_INCOMPLETE.problem(
+                NO_ROOM_FOR_TAG,
+                summary="This member cannot hand its keys over",
+                subject=FOLLOWER_TAG,
+            )
             self._member.warnings.add(problem)
 
     def _clear_warning(self) -> None:

@@ -277,6 +277,7 @@ class RunningMember:
     def start(self) -> None:
         """Start the protocol and look for other members, once the reactor runs."""
         self.driver.feed(Started())
+        self.handover.starting.notify(None)
         self.outages.start(self.members.all())
         self.resources.on_close(self.outages.stop)
         self.resources.add_job(self.outages.keep_heartbeat)

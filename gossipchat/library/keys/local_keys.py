@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 
-from gossipchat.cluster.handover.events import Command, News, TakeWork
+from gossipchat.cluster.handover.events import Command, Follow, News, TakeWork
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.library.lifecycle import Lifecycle
@@ -36,6 +36,16 @@ class LocalKeys:
 
     def _observe(self, member: RunningMember) -> None:
         member.handover.news.add(self.news.notify)
+        member.handover.starting.add(lambda _: self._follow_early(member))
+
+    def _follow_early(self, member: RunningMember) -> None:
+        """Put the follower's tag into the record with which the member joins."""
+        # No item is asked for yet, because a member without seeds is about to own all.
+        follows = [each for each in self._commands.copy() if isinstance(each, Follow)]
+        for follow in follows:
+            self._commands.remove(follow)
+        if follows:
+            member.handover.submit(follows)
 
     def _flush_later(self) -> None:
         # On the reactor, no callback may come before its subscription has returned.
