@@ -34,7 +34,7 @@ from gossipchat.cluster.kv.loading import ClusterView, Loading, LoadState
 from gossipchat.cluster.kv.neighbor import KvNeighbor, RowsReceipt
 from gossipchat.cluster.kv.outbox import MAX_QUEUED_CHANGES
 from gossipchat.cluster.kv.owners import Leases, follow_runs
-from gossipchat.cluster.kv.pacing import WritePacer
+from gossipchat.cluster.kv.pacing import BulkWrites, WritePacer
 from gossipchat.cluster.kv.rows import ROW_OVERHEAD, merge, new_row, size_of, supersede
 from gossipchat.cluster.kv.saving import Saving
 from gossipchat.cluster.kv.table import Table
@@ -97,6 +97,7 @@ class KeyValue:
         self._clock = OrderClock(saved.marks.order_key)
         self._saving = Saving(self.table)
         self._pacer = WritePacer()
+        self._bulk = BulkWrites()
         self._discards = Discards(self.table, config.max_bytes)
         self._leases = Leases(self.table, run)
         self._unconfirmed = Unconfirmed(self.table)
@@ -275,7 +276,7 @@ class KeyValue:
             case events.FlushRequest():
                 self._hasten_writes()
             case events.FlushExpected(seconds):
-                self._pacer.expect_flush(by=moment.now + seconds)
+                self._bulk.begin(until=moment.now + seconds)
             case events.SaveFinished(error):
                 return self._finish_save(error, moment)
             case _:
@@ -391,7 +392,8 @@ class KeyValue:
             self._unconfirmed.add(row, replaced=replaced)
             self._stuck_check.note_write(row)
             self._leases.note_write(row)
-            self._push(row.key, by=send_at)
+            if not self._bulk.collect(row.key, moment.now):
+                self._push(row.key, by=send_at)
         # The other members come first, because the caller may keep us busy.
         effects += self._send(moment)
         for request_id, had_value in writes.requests.items():
@@ -405,6 +407,7 @@ class KeyValue:
     def _hasten_writes(self) -> None:
         # The writes that are still being saved must not be collected either.
         self._pacer = WritePacer()
+        self._bulk.end()
         for neighbor in self._neighbors.values():
             neighbor.outbox.hasten()
 
@@ -550,6 +553,8 @@ class KeyValue:
         return effects
 
     def _send(self, moment: Moment) -> list[Effect]:
+        for key in self._bulk.take_due(moment.now):
+            self._push(key)
         return [
             SendOverLinks(frame, to=(neighbor.peer,))
             for neighbor in self._neighbors.values()
@@ -615,6 +620,7 @@ class KeyValue:
             # Seeds and dials end without telling us. They matter most at the start.
             delays.append((moment.now - self._started_at) / 10)
         if self._is_in_use:
+            delays.append(self._bulk.due_at - moment.now)
             purge_until_ms = self._discards.purge_until_ms
             delays.append((self.table.next_expiry_ms - moment.wall_ms) / 1000)
             delays.append((self._leases.next_due_ms - moment.wall_ms) / 1000)

@@ -17,10 +17,8 @@ WRITE_BURST = 4
 """Number of transactions in quick succession that do not count as a run yet. A flush
 relies on at least two: the one in progress, and the one that waits for it."""
 
-BULK_INTERVAL = 0.2
-"""Seconds for which writes are collected while a flush is expected. When several
-members save their keys at once, each write would otherwise take longer than
-``WRITE_INTERVAL``, because the frames for the last one keep every member busy."""
+BULK_INTERVAL = 0.5
+"""Seconds for which writes are collected while a flush is expected."""
 
 
 class WritePacer:
@@ -29,19 +27,54 @@ class WritePacer:
     def __init__(self) -> None:
         self._bucket = TokenBucket(WRITE_BURST, WRITE_INTERVAL)
         self._send_at = -inf
-        self._bulk_until = -inf
-
-    def expect_flush(self, by: float) -> None:
-        """Collect writes for longer, until a time or until this pacer is replaced."""
-        self._bulk_until = by
 
     def schedule(self, now: float) -> float:
         """Return when to send the writes of a transaction that has just ended."""
-        if now < self._send_at:
-            return self._send_at
-        if now < self._bulk_until:
-            self._send_at = now + BULK_INTERVAL
-        else:
+        if now >= self._send_at:
             self._send_at = now + self._bucket.time_until_token(now)
             self._bucket.spend(now)
         return self._send_at
+
+
+class BulkWrites:
+    """
+    Keep the writes of a program that is saving its keys out of the outboxes.
+
+    There they would leave with every forwarded row. When several members save at once,
+    each write then keeps all of them busy with frames, and saving takes ten times as
+    long.
+
+    Attributes:
+        due_at: When the collected keys must be sent.
+    """
+
+    def __init__(self) -> None:
+        self.due_at = inf
+        self._keys: dict[str, None] = {}
+        self._until = -inf
+
+    def begin(self, until: float) -> None:
+        """Collect writes up to a time, or until ``end`` is called."""
+        self._until = until
+
+    def end(self) -> None:
+        """Stop collecting, and make the collected keys due."""
+        self._until = -inf
+        self.due_at = -inf
+
+    def collect(self, key: str, now: float) -> bool:
+        """Take a key that has been written, or return False if it is to be sent."""
+        if now >= self._until:
+            return False
+        self._keys[key] = None
+        self.due_at = min(self.due_at, now + BULK_INTERVAL)
+        return True
+
+    def take_due(self, now: float) -> list[str]:
+        """Remove and return the keys to send now."""
+        if now < self.due_at:
+            return []
+        keys = list(self._keys)
+        self._keys.clear()
+        self.due_at = inf
+        return keys

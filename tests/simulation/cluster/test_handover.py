@@ -212,6 +212,21 @@ def test_gain_and_leave_wait_for_rows_that_are_slow_to_arrive() -> None:
     assert a.node.keys.machine.is_handed_over(cluster.scheduler.now)
 
 
+def test_saves_share_frames_but_do_not_wait_for_a_slow_program() -> None:
+    cluster, (a, b) = start("ab")
+    a.is_stuck = True
+    a.node.requests.drain()
+    cluster.run(0.1)
+
+    for number in range(5):
+        a.node.store.write(f"saved/{number}", b"")
+        cluster.run(0.05)
+    assert b.node.store.values() == {}
+    cluster.run(0.5)
+
+    assert len(b.node.store.values()) == 5
+
+
 def test_newcomer_waits_for_a_suspect_that_its_seed_does_not_name() -> None:
     cluster, (a, b) = start("ab")
     cluster.pause("a")
