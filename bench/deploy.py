@@ -112,7 +112,13 @@ def _deploys(args: Namespace) -> tuple[object, str]:
         columns = {}
         for system in options.selected_systems(args):
             print(f"Deploying {system.name}: {title}", file=sys.stderr)
-            outcome = measure_deploy(system, size, order=order, rate=args.rate)
+            outcome = measure_deploy(
+                system,
+                size,
+                order=order,
+                rate=args.rate,
+                replacements=args.replacements,
+            )
             columns[system.name] = _deploy_column(outcome, size)
             runs.append(
                 {
@@ -128,12 +134,19 @@ def _deploys(args: Namespace) -> tuple[object, str]:
     return runs, "\n".join(tables)
 
 
-def measure_deploy(system: System, size: Size, *, order: str, rate: float) -> Outcome:
-    """Replace every worker twice, under ``rate`` increments per second."""
+def measure_deploy(
+    system: System,
+    size: Size,
+    *,
+    order: str,
+    rate: float,
+    replacements: int | None = None,
+) -> Outcome:
+    """Replace workers, by default each twice, under ``rate`` increments per second."""
     with deployed(system, size) as deployment:
         deployment.ask_caller(f"start {rate}")
         time.sleep(QUIET_SECONDS)
-        for _ in range(2 * size.workers):
+        for _ in range(replacements or 2 * size.workers):
             oldest = next(iter(deployment.workers))
             if order == "start-first":
                 deployment.start_worker()
@@ -349,6 +362,11 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         type=options.number(1),
         default=200,
         help="requests per second during a deploy (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--replacements",
+        type=options.integer(),
+        help="workers to replace in each deploy (default: each of them twice)",
     )
     parser.add_argument(
         "--runs",
