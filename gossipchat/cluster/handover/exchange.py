@@ -249,6 +249,8 @@ class ReportExchange:
             self._decline(contact.arrivals.pop(0).task)
         contact.arrivals.append(arrival)
         report = arrival.report
+        if report.serial <= contact.serial:
+            return  # We may have gained the keys since, with its consent.
         contested = unpack_digests(report.contested)
         if contested and report.contested_serial > contact.applied_contest:
             contact.applied_contest = report.contested_serial

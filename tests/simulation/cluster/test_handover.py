@@ -7,6 +7,7 @@ import pytest
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.cluster.handover.events import OVERDUE_COUNTER, KeysMoved, TakeWork
+from gossipchat.cluster.handover.messages import Report, encode_report, record_of
 from gossipchat.cluster.kv.config import KvConfig
 from gossipchat.cluster.membership.events import ShareRecords, Status, TagsRequest
 from gossipchat.cluster.membership.identity import (
@@ -344,6 +345,33 @@ def test_workers_of_two_clusters_that_merge_get_taken() -> None:
 
     assert a.taken >= a.held == share("a", "ab")
     assert b.taken >= b.held == share("b", "ab")
+
+
+def test_report_that_a_later_one_has_overtaken_takes_no_keys() -> None:
+    """Under load, a holder tells a newcomer its keys on a second, slower connection."""
+    cluster, (a,) = start("a")
+    b = Program(cluster, "b")
+    cluster.run(1)
+    assert b.held == share("b", "ab")
+    late = Report(
+        sender=record_of(a.node.key, a.node.running_peer.membership.view.local),
+        serial=1,
+        releasing=frozenset(),
+        remaining_ms=0,
+        contested=None,
+        contested_serial=1,
+        rows=[],
+        records=[],
+        is_stale=False,
+        holds_keys=True,
+        wants_rows=False,
+        missed_ms=None,
+    )
+
+    a.node.requests.call(HANDOVER_NAME, encode_report(late), member="b")
+    cluster.run(1)
+
+    assert b.taken == set()
 
 
 def test_majority_keeps_its_keys_when_a_cut_off_member_returns() -> None:
