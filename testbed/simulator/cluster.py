@@ -931,7 +931,7 @@ class SimulatedNode(Process):
         combine = Peer if team is None else partial(TeamPeer, team)
         transfers = Transfers(TransferRoutes(routing.state), secret=bytes(32))
         seed = f"{cluster.seed}/{self.hostname}/{self.host.generation}/requests"
-        requests = self.requests.start(members, transfers, Random(seed))
+        requests = self.requests.start(machine, transfers, Random(seed))
         parts = (requests, transfers_part(transfers))
         if not self.has_log:
             replicator = components.replication(

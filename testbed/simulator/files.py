@@ -180,7 +180,7 @@ class SimulatedFiles:
         """Convert a simulated link's event to a transfer event for the node."""
         match event:
             case replication.FrameReceived(number, frame):
-                self._node.handle(transfers.TransferFrameReceived(number, frame))
+                self._node.handle(transfers.TransferFramesReceived(number, [frame]))
             case replication.LinkOpened():
                 opened = transfers.TransferOpened(event.link, event.peer, event.dialed)
                 self._node.handle(opened)

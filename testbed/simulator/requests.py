@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol
 
 from gossipchat.cluster.member.peer import Event, Part, requests_part
 from gossipchat.cluster.membership.events import AnnounceLeaveRequest
-from gossipchat.cluster.membership.member_list import MemberList
+from gossipchat.cluster.membership.machine import Membership
 from gossipchat.cluster.requests import events
 from gossipchat.cluster.requests.events import Call, CallResult, Task
 from gossipchat.cluster.requests.machine import Requests
@@ -59,9 +59,11 @@ class SimulatedRequests:
         }
         self._node = node
 
-    def start(self, members: MemberList, transfers: Transfers, rng: Random) -> Part:
+    def start(self, membership: Membership, transfers: Transfers, rng: Random) -> Part:
         """Create the state machine of a new process."""
-        self.machine = Requests(members, transfers, rng)
+        self.machine = Requests(
+            membership.view, transfers, rng, membership.earliest_arrival
+        )
         self.machine.serving.concurrency = self._concurrency_of
         return requests_part(self.machine)
 

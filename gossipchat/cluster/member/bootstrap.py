@@ -68,7 +68,7 @@ def make_peer(
     members = membership.view
     transfers = Transfers(TransferRoutes(routing.state), secrets.token_bytes(32))
     replication, others = storage.make_machines(members, rng, routing, transfers, team)
-    requests = Requests(members, transfers, rng)
+    requests = Requests(members, transfers, rng, membership.earliest_arrival)
     # Requests go first, so that they know a failure's cause before their path closes.
     parts = (requests_part(requests), transfers_part(transfers), *others)
     combine = team.make_peer if team else Peer

@@ -6,20 +6,22 @@ to each member.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import cast
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import UnfinishedRequestError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName
+from gossipchat.base.wording import list_names
 from gossipchat.cluster.member.async_utils import deferred, poll_until
 from gossipchat.cluster.member.driver import STOPPING, Driver
 from gossipchat.cluster.member.net.links.transfers import TransferManager
 from gossipchat.cluster.member.net.transport import Transport
-from gossipchat.cluster.member.peer import REQUESTS, Peer
+from gossipchat.cluster.member.peer import REQUESTS, TRANSFERS, Peer
 from gossipchat.cluster.member.transfers import perform_transfer_effects
 from gossipchat.cluster.membership.events import QueryReceived
 from gossipchat.cluster.requests.events import (
@@ -37,8 +39,8 @@ from gossipchat.cluster.requests.events import (
 )
 from gossipchat.cluster.requests.key_gate import KeyVerdict
 from gossipchat.cluster.requests.machine import Requests
-from gossipchat.cluster.requests.serving import Concurrency
-from gossipchat.cluster.transfers.machine import IDLE
+from gossipchat.cluster.requests.serving import Concurrency, describe_stuck
+from gossipchat.cluster.transfers.machine import IDLE, Transfers
 
 MAX_SUBMISSIONS_PER_TURN = 512
 """Number of calls and replies that one reactor turn handles, in a few milliseconds."""
@@ -56,6 +58,8 @@ class RequestService:
 
     def __init__(self, peer: Peer, driver: Driver, transport: Transport) -> None:
         self._machine: Requests = peer.machines[REQUESTS]
+        self._paths: Transfers = peer.machines[TRANSFERS]
+        self._members = peer.membership.view
         self._driver = driver
         self._transport = transport
         self._connections = TransferManager(transport, transport.links)
@@ -70,6 +74,18 @@ class RequestService:
     def buffer_usage(self) -> MemoryUsage:
         """Return the size of the transfer connections' unprocessed input."""
         return self._connections.buffers.usage()
+
+    def problems(self) -> Iterator[warnings.Problem]:
+        """Report the stuck handlers, and the members that requests cannot reach."""
+        for name in self._machine.serving.stuck_handlers():
+            yield warnings.HANDLER_STUCK.problem(describe_stuck(name), subject=name)
+        blocked = map(self._members.with_key, self._paths.blocked.without_detour())
+        if names := sorted(each.name for each in blocked if each is not None):
+            yield warnings.PATH_BLOCKED.problem(
+                f"pings reach {list_names(names)}, but TCP connections fail or stall,"
+                " and no other member can relay",
+                members=tuple(names),
+            )
 
     def owner(self, key: bytes, tags: Tags) -> NodeName | None:
         """Return the name of a key's owner, or None if no member has the tags."""
@@ -139,7 +155,9 @@ class RequestService:
         for result in finished.results:
             if result.token in self._waiting:
                 self._waiting.remove(result.token)
-                cast(OnResult, result.token)(result)
+                # A future behind the token keeps the result. With the token, that
+                # would be a cycle, and keep the reply until a garbage collection.
+                cast(OnResult, result.token)(replace(result, token=None))
 
     # --- Serving ----------------------------------------------------------------------
 
@@ -214,4 +232,4 @@ class RequestService:
 
 def _fail_unfinished(token: object) -> None:
     on_result = cast(OnResult, token)
-    on_result(CallResult(on_result, UnfinishedRequestError(STOPPING)))
+    on_result(CallResult(None, UnfinishedRequestError(STOPPING)))

@@ -8,7 +8,7 @@ from gossipchat.cluster.transfers import events
 def perform_transfer_effects(driver: Driver, manager: TransferManager) -> None:
     """Make a driver pass the effects on transfer connections to their manager."""
 
-    def abandon(item: events.TransferFrameReceived | events.SendTransferFrame) -> None:
+    def abandon(item: events.TransferFramesReceived | events.SendTransferFrame) -> None:
         manager.end(item.connection, "error")
         driver.feed(events.TransferEnded(item.connection))
 
@@ -24,5 +24,5 @@ def perform_transfer_effects(driver: Driver, manager: TransferManager) -> None:
     )
     driver.tolerate_failures(events.EndTransfer)
     driver.tolerate_failures(
-        events.TransferFrameReceived, events.SendTransferFrame, clean_up=abandon
+        events.TransferFramesReceived, events.SendTransferFrame, clean_up=abandon
     )

@@ -217,6 +217,10 @@ class Membership:
         member = self.state.members.get(name)
         return member is not None and member.is_leaving
 
+    def earliest_arrival(self, now: float) -> float:
+        """Return since when the input that is being handled may have been waiting."""
+        return resumption.earliest_arrival(self.state, now)
+
     def is_our_turn_to_retry(self, seed: Address) -> bool:
         """Decide whether to retry a seed now, or to leave that to other members."""
         return heal.is_our_turn_to_retry(self.state, seed)
@@ -408,7 +412,7 @@ class Membership:
             return probe.handle_target_ack(state, waiter, ack, now, is_direct=is_direct)
         effects: list[Effect] = []
         if isinstance(waiter, Check) and is_direct:
-            effects += detours.handle_direct_ack(state, waiter)
+            effects += detours.handle_direct_ack(state, waiter, now)
         return effects + self._resume(waiter, now)
 
     def _handle_helper_ack(self, request: HelperPing, now: float) -> list[Effect]:

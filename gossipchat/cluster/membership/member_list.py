@@ -77,6 +77,10 @@ class ListedMember(Protocol):
         """Whether the member stores logs, as far as its tags tell."""
 
     @property
+    def answered_at(self) -> float:
+        """When the member last acked a ping directly."""
+
+    @property
     def helper(self) -> "ListedMember | None":
         """The member through which this one is reached, if its direct path fails."""
 

@@ -63,7 +63,8 @@ changes first. The delay doubles each time."""
 OBSTACLES = {
     PathObstacle.UNREACHABLE: "cannot be reached",
     PathObstacle.DECLINED: (
-        "closes connections for requests, as gossipchat 1.0.0 does; upgrade it"
+        "closes new connections for requests: it may be out of file descriptors, or"
+        " run gossipchat 1.0.0; see its status"
     ),
 }
 
@@ -207,7 +208,7 @@ class Calling:
         self.internal_results: list[CallResult] = []
         self.next_deadline = inf
         self.needs_flush = False
-        self.candidates = Candidates(members, rng)
+        self.candidates = Candidates(members, transfers.blocked.lacks_helper, rng)
         self.gate = KeyGate(members, self.candidates)
         self._members = members
         self._transfers = transfers
@@ -256,7 +257,7 @@ class Calling:
             if self._calls.get(pending.call.token) is not pending:
                 continue
             if now >= pending.deadline:
-                self._time_out(pending)
+                self._time_out(pending, now)
             elif pending.attempts:
                 self._look_elsewhere(pending, now)
             elif target := self._choose(pending, now):
@@ -272,7 +273,7 @@ class Calling:
         self.next_deadline = inf
         for pending in list(self._calls.values()):
             if now >= pending.deadline:
-                self._time_out(pending)
+                self._time_out(pending, now)
             else:
                 self.next_deadline = min(self.next_deadline, pending.deadline)
         for pending, due_at in list(self._turned_back.items()):
@@ -308,8 +309,25 @@ class Calling:
                 member, attempt.pending.call
             ):
                 self._fail(attempt, _Setback.GONE, "is leaving", now)
-            elif member.status is not Status.ALIVE:
+            elif attempt.stage is not _Stage.WRITTEN and self._has_detour(attempt):
+                self._fail(attempt, _Setback.INTERRUPTED, "cannot be reached", now)
+            elif not self._may_reply(attempt):
                 self._untargeted.append(attempt.pending)
+
+    def _has_detour(self, attempt: Attempt) -> bool:
+        lacks_helper = self._transfers.blocked.lacks_helper(attempt.key)
+        return self._is_stranded(attempt) and not lacks_helper
+
+    def _is_stranded(self, attempt: Attempt) -> bool:
+        """Return whether an attempt is on a direct path that has stopped working."""
+        path = attempt.session.path if attempt.session else None
+        return path is not None and self._transfers.is_on_trial(path)
+
+    def _may_reply(self, attempt: Attempt) -> bool:
+        member = self._members.named(attempt.name)
+        if member is None or self._is_stranded(attempt):
+            return False
+        return self.candidates.is_responding(member)
 
     def _is_leaving(self, member: ListedMember, call: Call) -> bool:
         if call.is_internal:
@@ -341,11 +359,10 @@ class Calling:
         is_free = call.key is None and len(unwritten) == len(pending.attempts)
         if call.member is not None or not (call.retry or is_free):
             return
-        targets = [self._members.named(each.name) for each in pending.attempts]
-        if any(each is not None and each.status is Status.ALIVE for each in targets):
+        if any(map(self._may_reply, pending.attempts)):
             return
         target = self._choose(pending, now)
-        if target is not None and target.status is Status.ALIVE:
+        if target is not None and self.candidates.is_responding(target):
             for attempt in unwritten:
                 self._end_attempt(attempt)
                 pending.excluded.discard(attempt.name)
@@ -371,8 +388,10 @@ class Calling:
             )
         return f"there is no live member{which}"
 
-    def _time_out(self, pending: _PendingCall) -> None:
+    def _time_out(self, pending: _PendingCall, now: float) -> None:
         call = pending.call
+        for attempt in pending.attempts:
+            self.candidates.assume_busy(attempt.key, now)
         text = f"request {call.name!r} got no reply within {call.timeout:g} s"
         written = [
             each.name for each in pending.attempts if each.stage is _Stage.WRITTEN
@@ -423,6 +442,7 @@ class Calling:
         )
         pending.attempts.append(attempt)
         self._attempts[attempt.id] = attempt
+        self.candidates.add_request(target.key)
         path = self._transfers.checked_path_to(target.key, now)
         if target is local or (path is not None and path.carries_requests):
             self._queue(attempt, self._session_on(path))
@@ -450,6 +470,7 @@ class Calling:
         attempt.parts.clear()
         attempt.pending.attempts.remove(attempt)
         del self._attempts[attempt.id]
+        self.candidates.remove_request(attempt.key)
 
     def _fail(
         self,
@@ -469,7 +490,7 @@ class Calling:
         problem = f"{attempt.name} {problem}"
         if now >= pending.deadline:
             pending.lost_at = attempt.name if may_have_begun else pending.lost_at
-            self._time_out(pending)
+            self._time_out(pending, now)
             return
         if may_have_begun:
             pending.lost_at = attempt.name
@@ -508,7 +529,7 @@ class Calling:
         """Send the attempts that were waiting for a path, if it carries requests."""
         if not path.is_open or path.carries_requests is None:
             return
-        if path.peer not in self._connecting:
+        if path.peer not in self._connecting or self._transfers.is_on_trial(path):
             return
         if path.carries_requests:
             session = self._session_on(path)
@@ -604,10 +625,12 @@ class Calling:
             text = f"request {pending.call.name!r} failed on {attempt.name}: {reason}"
             self._finish(pending, "failed", RemoteError(text, member=attempt.name))
         elif reply.outcome is RequestOutcome.EXPIRED:
-            self._end_attempt(attempt, is_answered=True)
-            self._time_out(pending)
+            # After a stall, the target has to assume that the request has waited long.
+            self._start_over(attempt, "could not start it in time", now)
         elif reply.outcome is RequestOutcome.TURNED_BACK:
-            self._start_over(attempt, reply.data.decode(errors="surrogateescape"), now)
+            owner = NodeName(reply.data.decode(errors="surrogateescape"))
+            self.gate.share(attempt.name, owner)
+            self._start_over(attempt, "does not own its key by its own list", now)
         elif reply.outcome is RequestOutcome.LEAVING:
             pending.leaving += (attempt.name,)
             self._fail(attempt, _Setback.GONE, "is leaving", now, has_not_begun=True)
@@ -620,16 +643,15 @@ class Calling:
             problem = f"refused it: {reason}"
             self._fail(attempt, _Setback.REFUSED, problem, now, has_not_begun=True)
 
-    def _start_over(self, attempt: Attempt, supposed_owner: str, now: float) -> None:
-        """Plan to repeat a call whose target has turned it back."""
+    def _start_over(self, attempt: Attempt, problem: str, now: float) -> None:
+        """Plan to repeat a call whose target has turned it back, if time remains."""
         pending = attempt.pending
         self._end_attempt(attempt, is_answered=True)
-        self.gate.share(attempt.name, NodeName(supposed_owner))
         # A member that has left or failed may have a successor of the same name.
         pending.excluded = {each.name for each in pending.attempts}
         pending.leaving = ()
         if pending.lost_at is None:
-            pending.problem = f"{attempt.name} does not own its key by its own list"
+            pending.problem = f"{attempt.name} {problem}"
         due_at = now + pending.repeat_delay
         pending.repeat_delay = min(2 * pending.repeat_delay, MAX_REPEAT_DELAY)
         self._turned_back[pending] = due_at

@@ -1,6 +1,7 @@
 """Choose the member that a request goes to."""
 
-from collections.abc import Container
+from collections import Counter
+from collections.abc import Callable, Container
 from random import Random
 
 from gossipchat.base.containers import BoundedDict
@@ -27,17 +28,31 @@ AVOID_SECONDS = 10.0
 """Seconds for which requests to any member prefer others to one whose path has failed.
 A crash is then avoided before the member list shows it."""
 
+MAX_COMPARED = 16
+"""Number of candidates up to which all loads are compared. Among more, two random ones
+are almost as good (Mitzenmacher, "The Power of Two Choices")."""
+
 
 class Candidates:
     """
     The members that can take requests, by tags and by key.
 
+    Args:
+        members: The member list.
+        is_blocked: Tells whether no path to a member has been found to carry requests.
+        rng: Chooses among equal targets.
+
     Attributes:
         is_draining: Whether this member has stopped being a candidate.
     """
 
-    def __init__(self, members: MemberList, rng: Random) -> None:
+    def __init__(
+        self, members: MemberList, is_blocked: Callable[[AuthorKey], bool], rng: Random
+    ) -> None:
         self.is_draining = False
+        self._is_blocked = is_blocked
+        self._in_flight: Counter[AuthorKey | None] = Counter()
+        self._busy_until = BoundedDict[AuthorKey | None, float]()
         self._members = members
         self._rng = rng
         self._selections = BoundedDict[Tags, list[ListedMember]](MAX_SELECTIONS)
@@ -59,6 +74,25 @@ class Candidates:
     def avoid(self, key: AuthorKey, now: float) -> None:
         """Prefer other members for a while, in requests that may go to any member."""
         self._avoided_until.put(key, now + AVOID_SECONDS)
+
+    def add_request(self, key: AuthorKey) -> None:
+        """Count a request toward a member's load."""
+        self._in_flight[key] += 1
+
+    def remove_request(self, key: AuthorKey) -> None:
+        """Undo ``add_request``."""
+        self._in_flight[key] -= 1
+        if not self._in_flight[key]:
+            del self._in_flight[key]
+
+    def assume_busy(self, key: AuthorKey, now: float) -> None:
+        """Keep counting one request for a while, because its handler may still run."""
+        self._busy_until.put(key, now + AVOID_SECONDS)
+
+    def is_responding(self, member: ListedMember) -> bool:
+        """Return whether a member answers pings, and requests get through to it."""
+        is_blocked = member.key is not None and self._is_blocked(member.key)
+        return member.status is Status.ALIVE and not is_blocked
 
     def is_leaving(self, member: ListedMember) -> bool:
         """Return whether a member is draining or has left."""
@@ -127,13 +161,13 @@ class Candidates:
         def promise(member: ListedMember) -> tuple[bool, bool, bool]:
             is_avoided = self._avoided_until.get(member.key, now) > now
             return (
-                member.status is Status.ALIVE,
+                self.is_responding(member),
                 member.name not in interrupted,
                 call.key is not None or not is_avoided,
             )
 
         if call.key is None:
-            first = self._rng.choice(candidates)
+            first = self._least_loaded(candidates, now)
         else:
             first = self._owner(call.key, call.tags)
         if first.key and first.name not in excluded and all(promise(first)):
@@ -143,7 +177,20 @@ class Candidates:
             return None
         best = max(map(promise, usable))
         tier = [each for each in usable if promise(each) == best]
-        return self._rng.choice(tier) if call.key is None else _highest(tier, call.key)
+        if call.key is None:
+            return self._least_loaded(tier, now)
+        return _highest(tier, call.key)
+
+    def _least_loaded(self, members: list[ListedMember], now: float) -> ListedMember:
+        def load(member: ListedMember) -> int:
+            is_busy = self._busy_until.get(member.key, now) > now
+            return self._in_flight.get(member.key, 0) + is_busy
+
+        first = self._rng.choice(members)
+        if not load(first):
+            return first
+        count = len(members) if len(members) <= MAX_COMPARED else 2
+        return min(self._rng.sample(members, count), key=load)
 
     def _owner(self, key: bytes, tags: Tags) -> ListedMember:
         owner = self._owners.get((key, tags))

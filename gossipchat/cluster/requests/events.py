@@ -91,13 +91,15 @@ class CallsFinished(Struct, frozen=True):
 # --- Serving --------------------------------------------------------------------------
 
 
-class Task(Struct, frozen=True, eq=False):
+class Task(Struct, eq=False):
     """One run of a handler, which must be answered with ``TaskFinished``."""
 
     name: str
     payload: bytes
     source: NodeName
     deadline: float
+    """When the caller stops waiting. A cancellation moves this forward, so that a task
+    that is still waiting for a thread or an event loop is not started."""
     callers: tuple[str, ...] = ()
     """The names of the handlers on this member that are waiting for the reply."""
     query: QueryReceived | None = None

@@ -1,6 +1,7 @@
 """The state machine for requests, which connects callers and handlers to the paths."""
 
 from collections import Counter
+from collections.abc import Callable
 from math import inf
 from random import Random
 from typing import NamedTuple
@@ -54,6 +55,7 @@ class Requests:
         members: The member list.
         transfers: The paths to other members.
         rng: Chooses among equal targets.
+        earliest_arrival: Returns since when input may have waited for this process.
 
     Attributes:
         candidates: The members that can take requests.
@@ -61,7 +63,14 @@ class Requests:
         serving: The requests that this member has received.
     """
 
-    def __init__(self, members: MemberList, transfers: Transfers, rng: Random) -> None:
+    def __init__(
+        self,
+        members: MemberList,
+        transfers: Transfers,
+        rng: Random,
+        earliest_arrival: Callable[[float], float],
+    ) -> None:
+        self._earliest_arrival = earliest_arrival
         self._members = members
         self._transfers = transfers
         self._counts: Counter[str] = Counter()
@@ -151,7 +160,7 @@ class Requests:
                 was_idle = event.was_idle
                 self._calling.handle_lost_path(path, session, now, was_idle=was_idle)
                 if session is not None:
-                    self.serving.handle_lost_session(session)
+                    self.serving.handle_lost_session(session, now)
             case paths.PathNotFound(peer, obstacle):
                 self._calling.handle_missing_path(peer, obstacle, now)
 
@@ -176,7 +185,8 @@ class Requests:
         for item in items:
             if isinstance(item, Request):
                 callers = () if session.path else self._calling.callers_of(item.id)
-                self.serving.handle_request(session, item, callers, now)
+                arrived_at = self._earliest_arrival(now) if session.path else now
+                self.serving.handle_request(session, item, callers, arrived_at, now)
             elif isinstance(item, (RequestPart, Cancel)):
                 self.serving.handle_item(session, item, now)
             else:

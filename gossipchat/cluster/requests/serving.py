@@ -6,6 +6,9 @@ large request waits at its caller until the queue has room. A small one arrives 
 and is refused if the queue is full. Every request that is accepted gets a reply, unless
 it is canceled or its path fails.
 
+Callers take turns at a handler. One that is slow, frozen or greedy can fill the queue,
+but the others then still get a share from a reserve.
+
 A request whose key is not ready here is *parked* outside the queue, so that it holds up
 no other key.
 """
@@ -14,6 +17,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import lru_cache
+from math import inf
 
 from gossipchat.base.memory import MIB, MemoryUsage
 from gossipchat.base.types import NodeName
@@ -40,7 +44,7 @@ from gossipchat.cluster.requests.messages import (
 from gossipchat.cluster.requests.session import RequestSession
 
 MAX_JOBS = 16_384
-"""Maximum number of unfinished requests and queries per handler."""
+"""Maximum number of one caller's unfinished requests and queries per handler."""
 
 MAX_LARGE_BYTES = 32 * MIB
 """Size of a handler's unfinished requests up to which a large one is let in."""
@@ -48,8 +52,20 @@ MAX_LARGE_BYTES = 32 * MIB
 MAX_REQUEST_BYTES = 48 * MIB
 """Size of a handler's unfinished requests from which small ones are refused."""
 
+RESERVE_BYTES = 32 * MIB
+"""Room beyond those two limits for the callers that stay within ``SHARE_BYTES``."""
+
+SHARE_BYTES = MAX_PAYLOAD_BYTES + MIB
+
 MAX_REPLY_BYTES = 32 * MIB
-"""Size of a handler's unsent replies from which it is not started again."""
+"""Size of a handler's unsent replies from which it runs only for the callers that have
+none of them."""
+
+MAX_SLOW_CALLERS = 16
+"""Number of callers with unsent replies at which that exception ends."""
+
+STUCK_AFTER = 10.0
+"""Seconds after its caller has stopped waiting at which a run counts as stuck."""
 
 JOB_BYTES = 512
 """Approximate memory for a request or a reply, without its payload."""
@@ -71,15 +87,47 @@ class _Stage(Enum):
     ENDED = auto()
 
 
-class _HandlerQueue:
-    def __init__(self, name: str) -> None:
-        self.name = name
+class _Share:
+    """One caller's part of a handler's queue."""
+
+    def __init__(self) -> None:
         self.announced: OrderedDict[_Job, None] = OrderedDict()
         self.queued: OrderedDict[_Job, None] = OrderedDict()
         self.jobs = 0
-        self.running = 0
         self.request_bytes = 0
         self.reply_bytes = 0
+
+
+class _HandlerQueue:
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.shares: dict[NodeName, _Share] = {}
+        self.turns: OrderedDict[_Share, None] = OrderedDict()
+        """The shares that may have announced or queued jobs, the next to run first."""
+        self.running: dict[Task, None] = {}
+        self.is_stuck = False
+        self.jobs = 0
+        self.request_bytes = 0
+        self.reply_bytes = 0
+
+    def queued(self) -> list["_Job"]:
+        """Return the jobs that wait only for their turn."""
+        return [job for share in self.turns for job in share.queued]
+
+    def has_room(self, share: _Share, size: int, limit: int) -> bool:
+        """Return whether a caller's requests may take more memory."""
+        if share.request_bytes + size <= SHARE_BYTES:
+            limit += RESERVE_BYTES
+        return self.request_bytes + size <= limit
+
+    def has_room_for_reply(self, share: _Share) -> bool:
+        """Return whether the unsent replies let the handler run for a caller."""
+        if self.reply_bytes < MAX_REPLY_BYTES:
+            return True
+        if share.reply_bytes:
+            return False
+        slow = [each for each in self.shares.values() if each.reply_bytes]
+        return len(slow) < MAX_SLOW_CALLERS
 
 
 class _Job:
@@ -99,19 +147,23 @@ class _Job:
         "queue",
         "reply",
         "session",
+        "share",
         "size",
         "source",
         "stage",
+        "task",
     )
 
     id: int
     reply: bytes
+    task: Task
     on_sent: Callable[["_Job"], None]
 
     def __init__(
         self, queue: _HandlerQueue, source: NodeName, deadline: float, size: int
     ) -> None:
         self.queue = queue
+        self.share = queue.shares[source]
         self.source = source
         self.deadline = deadline
         self.size = size
@@ -132,6 +184,12 @@ class _Job:
     def is_internal(self) -> bool:
         """Whether the job belongs to a handover."""
         return self.queue.name == HANDOVER_NAME
+
+    def charge(self, *, request: int = 0, reply: int = 0) -> None:
+        """Count bytes toward the limits, or release them if the number is negative."""
+        for account in (self.queue, self.share):
+            account.request_bytes += request
+            account.reply_bytes += reply
 
     def take(self, now: float) -> Item | None:
         """Return the next item of the reply."""
@@ -204,6 +262,10 @@ class Serving:
         queue = self._queues.get(name)
         return queue.jobs if queue else 0
 
+    def stuck_handlers(self) -> list[str]:
+        """Return the names of the handlers whose places are all held by stuck runs."""
+        return [queue.name for queue in self._queues.values() if queue.is_stuck]
+
     def memory_usage(self) -> MemoryUsage:
         """Return the size of the fullest handler's requests and replies."""
         sizes = [
@@ -212,7 +274,7 @@ class Serving:
         return MemoryUsage(
             name="request_queue",
             used=max(sizes, default=0),
-            limit=MAX_REQUEST_BYTES + MAX_REPLY_BYTES,
+            limit=MAX_REQUEST_BYTES + RESERVE_BYTES + MAX_REPLY_BYTES,
             overflows=self._overflows,
         )
 
@@ -223,6 +285,7 @@ class Serving:
         session: RequestSession,
         request: Request,
         callers: tuple[str, ...],
+        arrived_at: float,
         now: float,
     ) -> None:
         """Accept or refuse a request. ``callers`` is as in ``Task``."""
@@ -241,12 +304,12 @@ class Serving:
             owner = self._gate.explain(session.peer, *owned_key)
             self._notify(session, request.id, RequestOutcome.TURNED_BACK, owner)
             return
-        if problem := self._find_obstacle(request, callers):
+        if problem := self._find_obstacle(request, session.peer, callers):
             self._notify(
                 session, request.id, RequestOutcome.REFUSED, encode_reason(problem)
             )
             return
-        deadline = now + request.remaining_ms / 1000
+        deadline = arrived_at + request.remaining_ms / 1000
         job = self._add_job(request.name, session.peer, deadline, request.size)
         job.session = session
         job.id = request.id
@@ -255,17 +318,18 @@ class Serving:
             job.key = request.key
             job.owned_key = owned_key
             job.key_bytes = key_bytes(request)
-            job.queue.request_bytes += job.key_bytes
+            job.charge(request=job.key_bytes)
         self._requests[session, request.id] = job
         if len(request.data) == request.size:
-            job.queue.request_bytes += job.size
+            job.charge(request=job.size)
             job.parts.append(request.data)
             self._enqueue(job, now)
         elif callers:
             # The requests of the waiting handlers may be what fills the queue.
             self._admit(job)
         else:
-            job.queue.announced[job] = None
+            job.share.announced[job] = None
+            job.queue.turns.setdefault(job.share)
 
     def queue_query(self, query: QueryReceived, now: float) -> None:
         """Queue a Serf query. Whoever runs its task sends the response."""
@@ -273,7 +337,7 @@ class Serving:
             query.name, query.source, query.deadline, len(query.payload)
         )
         job.query = query
-        job.queue.request_bytes += job.size
+        job.charge(request=job.size)
         job.parts.append(query.payload)
         self._enqueue(job, now)
 
@@ -285,16 +349,18 @@ class Serving:
         if job is None:
             return
         if isinstance(item, Cancel):
-            self._abandon(job)
+            self._abandon(job, now)
         elif job.stage is _Stage.UPLOADING:
             self._collect(job, item, now)
 
-    def handle_lost_session(self, session: RequestSession) -> None:
+    def handle_lost_session(self, session: RequestSession, now: float) -> None:
         """Drop the requests whose replies cannot be sent."""
         for job in [job for job in self._requests.values() if job.session is session]:
-            self._abandon(job)
+            self._abandon(job, now)
 
-    def _find_obstacle(self, request: Request, callers: tuple[str, ...]) -> str | None:
+    def _find_obstacle(
+        self, request: Request, source: NodeName, callers: tuple[str, ...]
+    ) -> str | None:
         name = request.name
         if self._concurrency_of(name) is None:
             return _no_handler(name)
@@ -303,8 +369,9 @@ class Serving:
         queue = self._queues.get(name)
         if queue is None:
             return None
-        size = queue.request_bytes + len(request.data) + key_bytes(request)
-        if queue.jobs >= MAX_JOBS or size > MAX_REQUEST_BYTES:
+        share = queue.shares.get(source) or _Share()
+        size = len(request.data) + key_bytes(request)
+        if share.jobs >= MAX_JOBS or not queue.has_room(share, size, MAX_REQUEST_BYTES):
             self._overflows += 1
             return f"the queue of its handler for {name!r} is full"
         return None
@@ -318,14 +385,18 @@ class Serving:
         queue = self._queues.get(name)
         if queue is None:
             queue = self._queues[name] = _HandlerQueue(name)
+        if source not in queue.shares:
+            queue.shares[source] = _Share()
+        job = _Job(queue, source, deadline, size)
         queue.jobs += 1
-        queue.request_bytes += JOB_BYTES
+        job.share.jobs += 1
+        job.charge(request=JOB_BYTES)
         self._changed_queues[queue] = None
-        return _Job(queue, source, deadline, size)
+        return job
 
     def _admit(self, job: _Job) -> None:
         job.stage = _Stage.UPLOADING
-        job.queue.request_bytes += job.size
+        job.charge(request=job.size)
         if job.session is not None:
             job.session.send_notice(Proceed(job.id))
 
@@ -350,14 +421,15 @@ class Serving:
             # It takes the place of its caller, which would otherwise wait forever.
             self._start(job)
         else:
-            job.queue.queued[job] = None
+            job.share.queued[job] = None
+            job.queue.turns.setdefault(job.share)
             self._changed_queues[job.queue] = None
 
     # --- Keys -------------------------------------------------------------------------
 
     def review_keys(self, now: float) -> None:
         """Check the keys of all waiting requests again."""
-        queued = [job for queue in self._queues.values() for job in queue.queued]
+        queued = [job for queue in self._queues.values() for job in queue.queued()]
         parked = self._parked
         self._parked = {}
         for job in queued:
@@ -371,7 +443,7 @@ class Serving:
             return False
         verdict = self._gate.check(*job.owned_key, now)
         if verdict is KeyVerdict.WAIT:
-            job.queue.queued.pop(job, None)
+            job.share.queued.pop(job, None)
             job.stage = _Stage.PARKED
             self._parked[job] = None
         elif verdict is KeyVerdict.TURN_BACK:
@@ -389,30 +461,48 @@ class Serving:
         while self._changed_queues:
             queue, _ = self._changed_queues.popitem()
             concurrency = self._concurrency_of(queue.name)
-            while queue.queued:
-                job = next(iter(queue.queued))
-                if concurrency is None:
-                    reason = encode_reason(_no_handler(queue.name))
-                    self._reject(job, RequestOutcome.REFUSED, reason)
-                elif now >= job.deadline:
-                    self._reject(job, RequestOutcome.EXPIRED)
-                elif (
-                    queue.running >= concurrency or queue.reply_bytes >= MAX_REPLY_BYTES
-                ):
-                    break
-                elif not self._hold_back(job, now):
-                    del queue.queued[job]
-                    self._start(job)
-            while queue.announced:
-                job = next(iter(queue.announced))
-                if queue.request_bytes + job.size > MAX_LARGE_BYTES:
-                    break
-                del queue.announced[job]
-                self._admit(job)
+            if concurrency is None or queue.is_stuck:
+                describe = _no_handler if concurrency is None else describe_stuck
+                self._refuse_waiting(queue, encode_reason(describe(queue.name)))
+                continue
+            while len(queue.running) < concurrency and self._take_turn(queue, now):
+                pass
+            for share in list(queue.turns):
+                self._admit_announced(queue, share)
+
+    def _refuse_waiting(self, queue: _HandlerQueue, reason: bytes) -> None:
+        for share in list(queue.turns):
+            for job in [*share.queued, *share.announced]:
+                self._reject(job, RequestOutcome.REFUSED, reason)
+
+    def _take_turn(self, queue: _HandlerQueue, now: float) -> bool:
+        """Start or dismiss the next caller's oldest job, and say if there was one."""
+        for share in queue.turns:
+            if share.queued and queue.has_room_for_reply(share):
+                break
+        else:
+            return False
+        queue.turns.move_to_end(share)
+        job = next(iter(share.queued))
+        if now >= job.deadline:
+            self._reject(job, RequestOutcome.EXPIRED)
+        elif not self._hold_back(job, now):
+            del share.queued[job]
+            self._start(job)
+        return True
+
+    def _admit_announced(self, queue: _HandlerQueue, share: _Share) -> None:
+        while share.announced:
+            job = next(iter(share.announced))
+            if not queue.has_room(share, job.size, MAX_LARGE_BYTES):
+                return
+            del share.announced[job]
+            self._admit(job)
+        if not share.queued:
+            del queue.turns[share]
 
     def _start(self, job: _Job) -> None:
         job.stage = _Stage.RUNNING
-        job.queue.running += 1
         payload = b"".join(job.parts)
         job.parts.clear()
         task = Task(
@@ -426,6 +516,8 @@ class Serving:
             owner_tags=None if job.owned_key is None else job.owned_key[1],
         )
         self._running[task] = job
+        job.task = task
+        job.queue.running[task] = None
         if job.owned_key is not None:
             self.running_keys[job.owned_key] += 1
         (self.internal_tasks if job.is_internal else self.tasks).append(task)
@@ -434,7 +526,9 @@ class Serving:
         """Send a handler's reply."""
         job = self._running.pop(finished.task)
         queue = job.queue
-        queue.running -= 1
+        del queue.running[finished.task]
+        del job.task  # A reply that waits for a slow caller must not keep the payload.
+        queue.is_stuck = False
         if job.owned_key is not None:
             self.running_keys[job.owned_key] -= 1
             if not self.running_keys[job.owned_key]:
@@ -457,8 +551,7 @@ class Serving:
             job.reply = data
             job.offset = 0
             job.on_sent = self._end
-            queue.request_bytes -= job.size
-            queue.reply_bytes += len(data)
+            job.charge(request=-job.size, reply=len(data))
             self._changed_queues[queue] = None
             if len(data) <= MAX_INLINE_BYTES:
                 job.session.send_small(job)
@@ -468,11 +561,16 @@ class Serving:
     # --- Endings ----------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Drop what has expired before its handler could start."""
+        """Drop what has expired before its handler could start, and find stuck runs."""
         queues = self._queues.values()
+        for queue in queues:
+            places = self._concurrency_of(queue.name) or inf
+            queue.is_stuck = len(queue.running) >= places and all(
+                now > task.deadline + STUCK_AFTER for task in queue.running
+            )
         # A handler's concurrency may have changed.
         self._changed_queues.update(dict.fromkeys(queues))
-        queries = [job for queue in queues for job in queue.queued if job.query]
+        queries = [job for queue in queues for job in queue.queued() if job.query]
         for job in (*self._requests.values(), *queries):
             if now >= job.deadline and job.stage in _NOT_STARTED:
                 self._reject(job, RequestOutcome.EXPIRED)
@@ -484,7 +582,7 @@ class Serving:
             if job.stage in _NOT_STARTED and not job.is_internal:
                 self._reject(job, RequestOutcome.LEAVING)
 
-    def _abandon(self, job: _Job) -> None:
+    def _abandon(self, job: _Job, now: float) -> None:
         if job.stage is not _Stage.REPLYING and not job.is_internal:
             self._counts["requests.served.abandoned"] += 1
         if job.stage is not _Stage.RUNNING:
@@ -492,6 +590,7 @@ class Serving:
         elif job.session is not None:
             del self._requests[job.session, job.id]
             job.session = None
+            job.task.deadline = min(job.task.deadline, now)
 
     def _reject(self, job: _Job, outcome: RequestOutcome, reason: bytes = b"") -> None:
         if job.session is not None:
@@ -511,20 +610,24 @@ class Serving:
     def _end(self, job: _Job) -> None:
         queue = job.queue
         queue.jobs -= 1
-        queue.request_bytes -= JOB_BYTES + job.key_bytes
+        job.share.jobs -= 1
+        job.charge(request=-JOB_BYTES - job.key_bytes)
         if job.stage is _Stage.REPLYING:
-            queue.reply_bytes -= len(job.reply)
+            job.charge(reply=-len(job.reply))
             job.reply = b""
         elif job.stage is _Stage.ANNOUNCED:
-            del queue.announced[job]
+            del job.share.announced[job]
         else:
-            queue.request_bytes -= job.size
-            queue.queued.pop(job, None)
+            job.charge(request=-job.size)
+            job.share.queued.pop(job, None)
             self._parked.pop(job, None)
             job.parts.clear()
         job.stage = _Stage.ENDED
         if job.session is not None:
             del self._requests[job.session, job.id]
+        if not job.share.jobs:
+            del queue.shares[job.source]
+            queue.turns.pop(job.share, None)
         if queue.jobs:
             self._changed_queues[queue] = None
         else:
@@ -546,6 +649,14 @@ _COUNTED_AS = {
 @lru_cache(maxsize=256)
 def _decode_tags(encoded: bytes) -> Tags:
     return selector(read_tags(encoded)) if encoded else ()
+
+
+def describe_stuck(name: str) -> str:
+    """Say why a stuck handler takes no requests."""
+    return (
+        f"its handler for {name!r} is stuck in work whose callers left over"
+        f" {STUCK_AFTER:g} s ago"
+    )
 
 
 def _no_handler(name: str) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from math import inf
 
 from gossipchat.base.types import Address, AuthorKey
+from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.routing import relays
 from gossipchat.cluster.routing.state import RoutingState
 
@@ -120,7 +121,27 @@ class TransferRoutes:
             return None
         return state.members.helper_of(key)
 
-    def may_relay(self, relay: AuthorKey, key: AuthorKey) -> bool:
+    def possible_helpers(self, key: AuthorKey) -> list[AuthorKey]:
+        """Return the members that could relay to a member, the known helpers first."""
+        others = [
+            each
+            for each in self._state.members
+            if each.key != key and each.status is Status.ALIVE
+        ]
+        known = {each.record.helper.key for each in others if each.record.helper}
+        others.sort(key=lambda each: each.key not in known)
+        return [
+            each.key for each in others if each.can_relay and self.is_member(each.key)
+        ]
+
+    def answers_pings(self, key: AuthorKey, since: float) -> bool:
+        """Return whether a member is alive, and has shown that after some time."""
+        member = self._state.members.get(key)
+        if member is None or member.status is not Status.ALIVE:
+            return False
+        return member.record.answered_at > since or self.is_detoured(key)
+
+    def may_relay(self, relay: AuthorKey, key: AuthorKey, *, is_blocked: bool) -> bool:
         """
         Return whether to accept a member's messages from a relay that it chose.
 
@@ -130,7 +151,7 @@ class TransferRoutes:
         """
         if relay == key or not self.is_live(relay) or not self.is_member(key):
             return False
-        if self._state.devices is None or self.is_detoured(key):
+        if self._state.devices is None or is_blocked or self.is_detoured(key):
             return True
         return relay in self.relays_to(key)
 

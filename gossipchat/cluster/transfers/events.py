@@ -62,11 +62,11 @@ class TransferDialFailed(Struct, frozen=True):
     A node of release 1.0.0 does that if it has no chat."""
 
 
-class TransferFrameReceived(Struct, frozen=True):
-    """A frame has arrived on a transfer connection."""
+class TransferFramesReceived(Struct, frozen=True):
+    """Frames have arrived on a transfer connection."""
 
     connection: int
-    frame: Frame
+    frames: Sequence[Frame]
     tcp_round_trip: float = inf
     """With an ack, the round-trip time that the kernel has measured, if it tells."""
 
@@ -149,7 +149,7 @@ class RequestInput(Struct, frozen=True):
 # --- Unions ---------------------------------------------------------------------------
 
 ConnectionEvent = (
-    TransferOpened | TransferDialFailed | TransferFrameReceived | TransferEnded
+    TransferOpened | TransferDialFailed | TransferFramesReceived | TransferEnded
 )
 Event = ConnectionEvent | Flush
 

@@ -22,6 +22,7 @@ from gossipchat.cluster.effects import Count, DevicesChanged, StartTimer, TimerF
 from gossipchat.cluster.membership.events import MemberSilent, Status
 from gossipchat.cluster.membership.member_list import MembersChanged
 from gossipchat.cluster.transfers import events
+from gossipchat.cluster.transfers.blocked import BlockedMembers
 from gossipchat.cluster.transfers.events import Delivery, Effect, SendTransferFrame
 from gossipchat.cluster.transfers.messages import (
     PATH_TYPES,
@@ -38,6 +39,7 @@ from gossipchat.cluster.transfers.messages import (
 from gossipchat.cluster.transfers.path import TransferPath
 from gossipchat.cluster.transfers.search import (
     CALL_INTERVAL,
+    HOP_TIMEOUT,
     PathSearches,
     Routes,
     WaitingMessage,
@@ -105,6 +107,9 @@ MAX_SILENCE_WITH_HELPER = 1.0
 """Seconds after which an unanswered probe is enough to replace a path, if pings have
 needed a helper too."""
 
+TRIAL_BYTES = 16_384
+"""Padding of the probe that a connection to a blocked member has to carry both ways."""
+
 IDLE = "idle"
 """The reason for closing a connection that is not held. See ``PathLost.was_idle``."""
 
@@ -132,9 +137,13 @@ class Transfers:
     Args:
         routes: The ways to the members.
         secret: Random bytes that keep peers from acknowledging unreceived data.
+
+    Attributes:
+        blocked: The members that answer pings, but not on a connection.
     """
 
     def __init__(self, routes: Routes, secret: bytes) -> None:
+        self.blocked = BlockedMembers()
         self._routes = routes
         self._effects: list[Effect] = []
         self._for_files: list[Delivery] = []
@@ -149,7 +158,7 @@ class Transfers:
         self._last_relayed: dict[AuthorKey, TransferPath] = {}
         self._full_paths: dict[TransferPath, None] = {}
         self._searches = PathSearches(
-            routes, self._direct, self._effects, self._report_no_path
+            routes, self._direct, self.blocked, self._effects, self._report_no_path
         )
         self._sender = SegmentSender(self._connections.values(), secret)
         self._overflows = 0
@@ -171,8 +180,8 @@ class Transfers:
         match event:
             case events.Flush():
                 pass
-            case events.TransferFrameReceived(number) if number in self._connections:
-                self._handle_frame(self._connections[number], event, now)
+            case events.TransferFramesReceived(number) if number in self._connections:
+                self._handle_frames(self._connections[number], event, now)
             case events.TransferOpened():
                 self._handle_opened(event, now)
             case events.TransferEnded(number) if number in self._connections:
@@ -205,7 +214,7 @@ class Transfers:
             if self._has_room(path):
                 del self._full_paths[path]
                 self._for_requests.append(events.PathUsable(path))
-        if not self._is_tick_scheduled and (self._connections or self._searches):
+        if not self._is_tick_scheduled and not self._is_idle():
             self._is_tick_scheduled = True
             self._effects.append(StartTimer(_Tick(), TICK_INTERVAL))
         effects = self._effects.copy()
@@ -220,10 +229,15 @@ class Transfers:
             self._for_files = []
         return effects
 
+    def _is_idle(self) -> bool:
+        return not (self._connections or self._searches or self.blocked)
+
     # --- For files and requests -------------------------------------------------------
 
     def path_to(self, peer: AuthorKey) -> TransferPath | None:
         """Return the path that new messages to a member take, if there is one."""
+        if self.blocked.avoids_direct(peer):
+            return self._last_relayed.get(peer)
         path = self._direct.get(peer) or self._last_relayed.get(peer)
         if path is None or path.relay is None:
             return path
@@ -232,6 +246,10 @@ class Transfers:
         # A relay of release 1.0.0 would fail requests that a slow dial can still carry.
         is_stopgap = path.carries_requests and self._routes.likely_helper(peer)
         return path if is_stopgap else None
+
+    def is_on_trial(self, path: TransferPath) -> bool:
+        """Return whether a direct path is unused until it has answered a probe."""
+        return path.relay is None and self.blocked.avoids_direct(path.peer)
 
     def room_for(self, peer: AuthorKey) -> int:
         """
@@ -341,7 +359,7 @@ class Transfers:
                 self._probe(path, now)
         for connection in list(self._connections.values()):
             self._send_ack(connection)
-            self._report_late_ack(connection, now)
+            self._handle_late_ack(connection, now)
             if self._is_silent(connection, now):
                 self._close(connection, "silent", now)
             elif self._is_busy(connection):
@@ -354,12 +372,16 @@ class Transfers:
         may_be_cut = path.relay is None and self._routes.likely_helper(path.peer)
         return MAX_SILENCE_WITH_HELPER if may_be_cut else MAX_SILENCE
 
-    def _report_late_ack(self, connection: PacedConnection, now: float) -> None:
+    def _handle_late_ack(self, connection: PacedConnection, now: float) -> None:
         path = self._own_paths[connection.number]
         waited = now - connection.waiting_since
         is_awaited = path.is_held or path.doubted_at is not None
         if is_awaited and waited > LATE_ACK:
             self._effects.append(MemberSilent(key=path.peer, seconds=waited))
+        if waited > HOP_TIMEOUT and not self.is_on_trial(path):
+            self._searches.handle_stall(path.peer, connection.waiting_since, now)
+            if self.is_on_trial(path):
+                self._probe(path, now)
 
     def _replace_unanswered(
         self, path: TransferPath, probed_at: float, now: float
@@ -389,9 +411,11 @@ class Transfers:
         return is_held or connection.has_output or connection.in_flight > 0
 
     def _follow_members(self, report: MembersChanged, now: float) -> None:
-        if not (self._connections or self._searches):
+        if self._is_idle():
             return
         for node in report.nodes:
+            if node.has_appeared or not node.is_live:
+                self.blocked.discard(node.key)
             if node.has_appeared:
                 self._searches.restart(node.key, now)
             elif node.key in self._direct or node.key in self._last_relayed:
@@ -432,7 +456,7 @@ class Transfers:
         if hop == caller:
             if self._routes.address_of(caller, now) is not None:
                 self.send(caller, GREETING, now)
-        elif self._routes.may_relay(hop, caller):
+        elif self._may_relay(hop, caller):
             local = self._routes.local
             ready = RelayedMessage(origin=local, target=caller, message=Raw(GREETING))
             self.send(hop, encode_message(ready), now)
@@ -461,9 +485,12 @@ class Transfers:
         self._direct[peer] = path
         self._effects.append(events.TrustTransfer(number))
         self._send_on(path, GREETING, now)
-        # The greeting must precede our first ack. See ``_handle_frame``.
+        # The greeting must precede our first ack. See ``_handle_frames``.
         self._effects += self._sender.send(now)
-        self._send_waiting_messages(peer, now)
+        if self.is_on_trial(path):
+            self._probe(path, now, bytes(TRIAL_BYTES))
+        else:
+            self._send_waiting_messages(peer, now)
 
     def _send_waiting_messages(self, peer: AuthorKey, now: float) -> None:
         for message in self._searches.finish(peer, now):
@@ -520,10 +547,10 @@ class Transfers:
         # An overflow would lose requests. The paths with a queue yield to the others.
         return self._backlog() < MAX_BACKLOG_BYTES * (0.5 if queued else 0.9)
 
-    def _probe(self, path: TransferPath, now: float) -> None:
+    def _probe(self, path: TransferPath, now: float, padding: bytes = b"") -> None:
         path.probed_at = now
         path.probed_bytes = path.sent_bytes
-        probe = encode_message(PathProbe(sent_bytes=path.sent_bytes))
+        probe = encode_message(PathProbe(path.sent_bytes, padding))
         self._enqueue(path.connection, path, self._addressed(path, probe), now)
 
     def _send_on(
@@ -573,23 +600,23 @@ class Transfers:
 
     # --- Receiving --------------------------------------------------------------------
 
-    def _handle_frame(
+    def _handle_frames(
         self,
         connection: PacedConnection,
-        event: events.TransferFrameReceived,
+        event: events.TransferFramesReceived,
         now: float,
     ) -> None:
-        frame = event.frame
         connection.heard_at = now
         path = self._own_paths[connection.number]
         try:
-            if isinstance(frame, TransferSegment):
-                self._handle_segment(connection, path, frame, now)
-            elif isinstance(frame, SegmentAck):
-                connection.acknowledge(frame.token, now, event.tcp_round_trip)
-                if path.carries_requests is None:
-                    # Release 1.0.0 acknowledges our greeting without sending its own.
-                    self._handle_greeting(path, PathReady())
+            for frame in event.frames:
+                if isinstance(frame, TransferSegment) and path.is_open:
+                    self._handle_segment(connection, path, frame, now)
+                elif isinstance(frame, SegmentAck) and path.is_open:
+                    connection.acknowledge(frame.token, now, event.tcp_round_trip)
+                    if path.carries_requests is None:
+                        # Release 1.0.0 acknowledges our greeting, but sends none.
+                        self._handle_greeting(path, PathReady())
         except DecodeError:
             self._effects.append(Count("dropped.transfer_malformed"))
             self._close(connection, "error", now)
@@ -652,10 +679,15 @@ class Transfers:
         match message:
             case PathReady():
                 self._handle_greeting(path, message)
-            case PathProbe(sent_bytes):
-                self._send_on(path, encode_message(PathProbeAck(sent_bytes)), now)
+            case PathProbe(sent_bytes, padding):
+                ack = PathProbeAck(sent_bytes, padding)
+                self._send_on(path, encode_message(ack), now)
             case PathProbeAck(sent_bytes) if sent_bytes <= path.sent_bytes:
                 path.confirmed_bytes = max(path.confirmed_bytes, sent_bytes)
+                if self.is_on_trial(path):
+                    self.blocked.discard(path.peer)
+                    self._for_requests.append(events.PathUsable(path))
+                    self._send_waiting_messages(path.peer, now)
             case RelayedMessage() if path.relay is None:
                 self._handle_relayed(path, message, now)
             case RelayFailure(target) if path.relay is None:
@@ -675,6 +707,7 @@ class Transfers:
         is_for_us = relayed.target == self._routes.local
         if is_for_us and (path := self._accept_relayed(origin, hop, now)):
             self._last_relayed[origin] = path
+            self.blocked.set_helper(origin, hop.peer)
             self._handle_message(path, bytes(relayed.message), now)
             if self._searches and self.path_to(origin):
                 self._for_requests.append(events.PathUsable(path))
@@ -694,13 +727,16 @@ class Transfers:
     ) -> TransferPath | None:
         """Return the path of a relayed message, unless the relay may be forging it."""
         path = self._relayed.get((peer, hop.peer))
-        if self._routes.may_relay(hop.peer, peer):
+        if self._may_relay(hop.peer, peer):
             path = path or self._open_relayed_path(peer, hop, now)
             path.approved_at = now
         # The two ends of a detour do not notice its end at the same time.
         if path is None or not (path.is_held or now < path.approved_at + RELAY_TIMEOUT):
             return None
         return path if path.is_open else None
+
+    def _may_relay(self, relay: AuthorKey, peer: AuthorKey) -> bool:
+        return self._routes.may_relay(relay, peer, is_blocked=peer in self.blocked)
 
     def _open_relayed_path(
         self, peer: AuthorKey, hop: TransferPath, now: float

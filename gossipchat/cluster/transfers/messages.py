@@ -53,16 +53,19 @@ class RelayFailure(TransferMessage, frozen=True, tag=6):
     target: Key
 
 
-class PathProbe(TransferMessage, frozen=True, tag=7):
+class PathProbe(TransferMessage, frozen=True, tag=7, omit_defaults=True):
     """Ask the far end of a path to confirm what it has received. Also a keepalive."""
 
     sent_bytes: U63
+    padding: bytes = b""
+    """Tests whether large packets pass. Releases before 1.2.0 do not repeat it."""
 
 
-class PathProbeAck(TransferMessage, frozen=True, tag=8):
-    """The response to a ``PathProbe``, whose number it repeats."""
+class PathProbeAck(TransferMessage, frozen=True, tag=8, omit_defaults=True):
+    """The response to a ``PathProbe``, whose fields it repeats."""
 
     sent_bytes: U63
+    padding: bytes = b""
 
 
 PathMessage = PathReady | RelayedMessage | RelayFailure | PathProbe | PathProbeAck

@@ -12,6 +12,8 @@ To reach a member, a node tries these *hops* in order:
 Across a partial partition, the member's helper is the relay, and is tried first.
 It takes seconds to confirm a new cut, so a slow dial does not wait for that. It reports
 the member as silent, and races against the helper that membership then finds.
+
+If all of that fails although pings pass, other members are tried (see ``blocked``).
 """
 
 from collections.abc import Callable, Container
@@ -22,6 +24,7 @@ from msgspec import Struct, field
 
 from gossipchat.base.types import Address, AuthorKey
 from gossipchat.cluster.membership.events import MemberSilent
+from gossipchat.cluster.transfers.blocked import BlockedMembers
 from gossipchat.cluster.transfers.events import DialTransfer, Effect, PathObstacle
 from gossipchat.cluster.wire.datagrams import SendDatagram, TransferCall
 
@@ -64,7 +67,7 @@ class Routes(Protocol):
     def needs_relay(self, key: AuthorKey) -> bool:
         """Return whether this node knows of no direct way to a member."""
 
-    def may_relay(self, relay: AuthorKey, key: AuthorKey) -> bool:
+    def may_relay(self, relay: AuthorKey, key: AuthorKey, *, is_blocked: bool) -> bool:
         """Return whether to accept a member's messages from a relay that it chose."""
 
     def is_detoured(self, key: AuthorKey) -> bool:
@@ -72,6 +75,12 @@ class Routes(Protocol):
 
     def likely_helper(self, key: AuthorKey) -> AuthorKey | None:
         """Return a member's helper, even if one lost ping may be all that it means."""
+
+    def possible_helpers(self, key: AuthorKey) -> list[AuthorKey]:
+        """Return the members that could relay to a member, the known helpers first."""
+
+    def answers_pings(self, key: AuthorKey, since: float) -> bool:
+        """Return whether a member is alive, and has shown that after some time."""
 
 
 class WaitingMessage(NamedTuple):
@@ -93,6 +102,11 @@ class _Search(Struct):
     was_declined: bool = False
     helper: AuthorKey | None = None
     """The likely helper that has been put before the other hops."""
+    is_for_relay: bool = False
+    """Whether only other searches wait for it. It then gets no helpers of its own, or
+    each failure would start further searches."""
+    has_helpers: bool = False
+    """Whether the hops are the helpers of a blocked member."""
 
 
 class PathSearches:
@@ -102,6 +116,7 @@ class PathSearches:
     Args:
         routes: The ways to the members.
         connected: A live view of the members that have a connection to this node.
+        blocked: The blocked members.
         effects: The list to which effects are appended.
         on_failure: Called when a search has ended without a path.
     """
@@ -110,9 +125,11 @@ class PathSearches:
         self,
         routes: Routes,
         connected: Container[AuthorKey],
+        blocked: BlockedMembers,
         effects: list[Effect],
         on_failure: Callable[[AuthorKey, PathObstacle], None],
     ) -> None:
+        self._blocked = blocked
         self._routes = routes
         self._connected = connected
         self._effects = effects
@@ -126,11 +143,8 @@ class PathSearches:
         self, peer: AuthorKey, now: float, message: WaitingMessage | None = None
     ) -> None:
         """Look for a path unless that has begun, and keep a message until then."""
-        search = self._searches.get(peer)
-        if search is None:
-            search = _Search(hops=[], is_detoured=False, started_at=now)
-            self._searches[peer] = search
-            self.restart(peer, now)
+        search = self._searches.get(peer) or self._begin(peer, now, is_for_relay=False)
+        search.is_for_relay = False
         if message is not None and len(search.messages) < MAX_WAITING_MESSAGES:
             search.messages.append(message)
 
@@ -141,6 +155,9 @@ class PathSearches:
             search.hops = self._hops_to(peer, now)
             search.is_detoured = self._routes.is_detoured(peer)
             search.helper = None
+            search.has_helpers = False
+            if self._blocked.avoids_direct(peer):
+                self._use_helpers(peer, search)
             self._try_hop(peer, now)
 
     def finish(self, peer: AuthorKey, now: float) -> list[WaitingMessage]:
@@ -168,6 +185,8 @@ class PathSearches:
 
     def tick(self, now: float) -> None:
         """Repeat the calls, and give up the hops that have timed out."""
+        for peer in self._blocked.take_due(now):
+            self._recheck(peer, now)
         for peer, search in list(self._searches.items()):
             if self._searches.get(peer) is not search:
                 continue  # It has failed together with the search for its relay.
@@ -191,6 +210,50 @@ class PathSearches:
             else:
                 self._call(peer, now)
 
+    # --- Blocked members --------------------------------------------------------------
+
+    def handle_stall(self, peer: AuthorKey, since: float, now: float) -> None:
+        """Look for a detour if a connection is stuck, although pings pass."""
+        if peer not in self._searches and self._block(peer, since, now):
+            search = _Search(hops=[], is_detoured=False, started_at=now)
+            self._use_helpers(peer, search)
+            if search.hops:
+                self._searches[peer] = search
+                self._try_hop(peer, now)
+
+    def _block(self, peer: AuthorKey, since: float, now: float) -> bool:
+        # An earlier ack may have been the last thing that the member did.
+        is_blocked = self._routes.answers_pings(peer, since + SLOW_DIAL)
+        if is_blocked:
+            self._blocked.add(peer, now)
+        return is_blocked
+
+    def _use_helpers(self, peer: AuthorKey, search: _Search) -> None:
+        possible = self._routes.possible_helpers(peer)
+        search.hops = self._blocked.choose_helpers(peer, possible, self._connected)
+        search.has_helpers = True
+
+    def _recheck(self, peer: AuthorKey, now: float) -> None:
+        if not self._blocked.avoids_direct(peer):
+            if peer in self._connected:  # It has not stalled since the last check.
+                self._blocked.discard(peer)
+            else:
+                self.start(peer, now)
+        elif peer not in self._connected:
+            address = self._routes.address_of(peer, now)
+            call = SendDatagram(peer, TransferCall(hop=self._routes.local))
+            self._effects.append(DialTransfer(peer, address) if address else call)
+
+    # --- Hops -------------------------------------------------------------------------
+
+    def _begin(self, peer: AuthorKey, now: float, *, is_for_relay: bool) -> _Search:
+        search = _Search(
+            hops=[], is_detoured=False, started_at=now, is_for_relay=is_for_relay
+        )
+        self._searches[peer] = search
+        self.restart(peer, now)
+        return search
+
     def _hops_to(self, peer: AuthorKey, now: float) -> list[AuthorKey]:
         routes = self._routes
         if not routes.is_member(peer):
@@ -203,19 +266,28 @@ class PathSearches:
 
     def _try_hop(self, peer: AuthorKey, now: float) -> None:
         search = self._searches[peer]
+        may_detour = not (search.hops or search.has_helpers or search.is_for_relay)
+        if may_detour and self._block(peer, search.started_at, now):
+            self._use_helpers(peer, search)
         if not search.hops:
+            if search.has_helpers:
+                self._blocked.set_helper(peer, None)
             self._fail(peer, PathObstacle.UNREACHABLE, now)
             return
-        search.deadline = now + HOP_TIMEOUT
-        search.called_at = -inf
         hop = search.hops[0]
+        # The member keeps dialing us anyway, and a detour should fit a request's time.
+        is_late_call = (
+            hop == self._routes.local and now > search.started_at + HOP_TIMEOUT
+        )
+        search.deadline = now + (HOP_TIMEOUT / 2 if is_late_call else HOP_TIMEOUT)
+        search.called_at = -inf
         address = self._routes.address_of(peer, now)
         if hop == peer and address is not None:
             self._effects.append(DialTransfer(peer, address))
         elif hop == self._routes.local or hop in self._connected:
             self._call(peer, now)
-        elif hop != peer:
-            self.start(hop, now)
+        elif hop != peer and hop not in self._searches:
+            self._begin(hop, now, is_for_relay=True)
 
     def _abandon_hop(self, peer: AuthorKey, now: float) -> None:
         del self._searches[peer].hops[0]

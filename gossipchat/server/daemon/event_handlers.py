@@ -13,7 +13,7 @@ import os
 import re
 import signal
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -26,6 +26,7 @@ from gossipchat.api.launch import CALLERS_ENV_VAR
 from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import MIB, MemoryCap, text_size
 from gossipchat.base.system.directories import DATA_DIR_ENV_VAR
+from gossipchat.base.warnings import HANDLER_STUCK, Problem
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.changes import (
     MEMBER_EVENTS,
@@ -44,6 +45,7 @@ from gossipchat.cluster.requests.messages import (
     RequestOutcome,
     encode_reason,
 )
+from gossipchat.cluster.requests.serving import STUCK_AFTER, describe_stuck
 from gossipchat.server.config.event_filters import EventHandler
 from gossipchat.server.config.settings import settings_of
 
@@ -122,6 +124,7 @@ class EventHandlers:
         self._queues: dict[EventHandler | None, deque[HandlerEvent]] = {}
         self._memory = MemoryCap[tuple[int, int]]("event_handlers", MAX_QUEUED_BYTES)
         node.memory_sources.append(self._memory.usage)
+        self._running_queries: dict[EventHandler, QueryReceived] = {}
         self._muted_until: dict[tuple[str, str], float] = {}
 
     def handle_event(self, event: object) -> None:
@@ -143,6 +146,21 @@ class EventHandlers:
     def serve_requests(self) -> None:
         """Let the handlers answer requests. The node must be open."""
         self._node.requests.serve(self._concurrency_of, self._handle_request)
+        self._node.warnings.add_source(self._problems)
+
+    def _stuck_queries(self) -> dict[EventHandler, str]:
+        """Return the handlers that hang in a query. The member watches the requests."""
+        now = self._reactor.seconds()
+        return {
+            handler: describe_stuck(query.name)
+            for handler, query in self._running_queries.items()
+            if now > query.deadline + STUCK_AFTER
+        }
+
+    def _problems(self) -> Iterator[Problem]:
+        for handler, reason in self._stuck_queries().items():
+            name = self._running_queries[handler].name
+            yield HANDLER_STUCK.problem(reason, subject=name)
 
     def _handler_of_request(self, name: str) -> EventHandler | None:
         # A handler for every query, such as one that logs them, has no reply to give.
@@ -158,6 +176,10 @@ class EventHandlers:
         if handler is None or handler in waiting:
             # The handler's current run is waiting for this one.
             deferred(self._serve)(request)
+        elif reason := self._stuck_queries().get(handler):
+            refusal = encode_reason(reason)
+            finished = TaskFinished(request, RequestOutcome.REFUSED, refusal)
+            self._node.requests.submit(finished)
         else:
             event = HandlerEvent("query", b"", name=request.name, request=request)
             self._queue_of(handler).append(event)
@@ -250,7 +272,7 @@ class EventHandlers:
                     inputs.append(self._take_next(queue).stdin)
                 for handler in self._matching_handlers(event):
                     if queue_owner in (None, handler):
-                        await self._run(handler.command, event, b"".join(inputs))
+                        await self._run(handler, event, b"".join(inputs))
         finally:
             del self._queues[queue_owner]
 
@@ -259,10 +281,18 @@ class EventHandlers:
         self._memory.release((id(queue), id(event)))
         return event
 
-    async def _run(self, command: str, event: HandlerEvent, stdin: bytes) -> None:
+    async def _run(
+        self, handler: EventHandler, event: HandlerEvent, stdin: bytes
+    ) -> None:
+        command = handler.command
         process = HandlerProcess(self._reactor, stdin)
+        if event.query is None:
+            await self._spawn(command, event, process)
+            return
+        self._running_queries[handler] = event.query
         failure = await self._spawn(command, event, process)
-        if failure == "" and event.query is not None and process.output:
+        del self._running_queries[handler]
+        if failure == "" and process.output:
             self._respond(f"handler {command!r}", event.query, process.output)
 
     async def _spawn(

@@ -298,12 +298,13 @@ def _rank_helper(
     return 1 if is_relayed else 2
 
 
-def handle_direct_ack(state: MembershipState, check: Check) -> list[Effect]:
+def handle_direct_ack(state: MembershipState, check: Check, now: float) -> list[Effect]:
     """Stop using the detour, if there is one, to a member that has acked directly."""
-    member = state.members.detoured.get(check.name)
+    member = state.members.get(check.name)
     if member is None or member.address != check.address:
         return []
-    return _end_detour(state, member)
+    member.answered_at = now
+    return _end_detour(state, member) if member.name in state.members.detoured else []
 
 
 def _record_helper(

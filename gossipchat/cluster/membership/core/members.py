@@ -177,6 +177,8 @@ class MemberRecord(Struct, eq=False):
     """When the member last acked one of our probes directly."""
     heard_at: float = NEVER
     """When the member last joined or returned, or was sent a probe that it acked."""
+    answered_at: float = NEVER
+    """When the member last acked any of our pings directly."""
     helper: MemberRecord | None = None
     """The member that last reached this one when this node could not (see ``detours``).
     Change it with ``Members.set_helper``."""

@@ -389,6 +389,8 @@ class ResumptionState(Struct):
     """When this node last handled an event."""
     period_due_at: float = inf
     """When the timer for the next protocol period should fire."""
+    unread_since: float = inf
+    """When a stall began, until the input that waited for its end has been read."""
     resumed_at: float = NEVER
     was_long: bool = False
     """Whether the pause lasted for at least ``LONG_STALL``."""

@@ -10,6 +10,8 @@ the member has acked. That costs a running member one round trip. If the ack is 
 the node asks for a current member list, since the member may be reachable for others.
 """
 
+from math import inf
+
 from gossipchat.cluster.membership.core.members import MemberRecord
 from gossipchat.cluster.membership.core.state import (
     LONG_STALL,
@@ -36,6 +38,10 @@ from gossipchat.cluster.wire.memberlist import Alive, State, encode
 MIN_LATENESS = 0.2
 """Seconds by which a protocol period must be overdue for a silence to be a pause."""
 
+READING_TIME = 0.1
+"""Seconds after a stall in which the waiting input is read. A timer ends that period,
+so even a slow node polls its sockets in between."""
+
 SPREADING_TIME = 5.0
 """Seconds before a pause in which a claim may have reached this node and no other."""
 
@@ -60,12 +66,36 @@ def notice_pause(state: MembershipState, now: float) -> list[Effect]:
     """
     resumption = state.resumption
     silent_since = resumption.handled_at
+    has_stalled = _has_stalled(state, now)
     resumption.handled_at = now
-    is_overdue = now > resumption.period_due_at + MIN_LATENESS
-    # The others need this long for a verdict on a member that has fallen silent.
-    if not is_overdue or now < silent_since + state.config.verification_window:
+    if not has_stalled or state.has_left:
         return []
-    return [] if state.has_left else _withhold_old_claims(state, silent_since, now)
+    effects: list[Effect] = []
+    if resumption.unread_since == inf:
+        resumption.unread_since = silent_since
+        effects.append(after(READING_TIME, _finish_reading))
+    # The others need this long for a verdict on a member that has fallen silent.
+    if now >= silent_since + state.config.verification_window:
+        effects += _withhold_old_claims(state, silent_since, now)
+    return effects
+
+
+def earliest_arrival(state: MembershipState, now: float) -> float:
+    """Return since when the input that is being handled may have waited in a socket."""
+    resumption = state.resumption
+    # Another state machine can get its input before this one has noticed the stall.
+    has_stalled = _has_stalled(state, now) and not state.has_left
+    return min(resumption.unread_since, resumption.handled_at if has_stalled else now)
+
+
+def _has_stalled(state: MembershipState, now: float) -> bool:
+    resumption = state.resumption
+    return now > max(resumption.period_due_at, resumption.handled_at) + MIN_LATENESS
+
+
+def _finish_reading(state: MembershipState, now: float) -> list[Effect]:
+    state.resumption.unread_since = inf
+    return []
 
 
 def handle_stall(state: MembershipState, gap: float, now: float) -> list[Effect]:

@@ -409,16 +409,22 @@ def handle_query(
         effects += seen.advance(query.ltime)
     if not seen.is_new(query.ltime, query.id):
         return effects if is_broadcast else _repeat_replies(state, query)
+    arrived_at = now if is_local else min(now, state.resumption.unread_since)
+    if arrived_at < now - query.timeout_ns / 1e9:
+        # It is not marked as seen, so a copy that is certainly fresh still counts.
+        return [*effects, Count("dropped.expired_query")]
     if not seen.add(query.ltime, query.id):
         return [*effects, Count("dropped.query_limit")]
 
     # With no other live member, the query would stay queued long after its timeout.
     if is_broadcast and state.members.live_count > 1:
         effects += state.broadcasts.put(state.broadcasts.queries, user_message(body))
-    return effects + _handle_new_query(state, query, now)
+    return effects + _handle_new_query(state, query, arrived_at, now)
 
 
-def _handle_new_query(state: MembershipState, query: Query, now: float) -> list[Effect]:
+def _handle_new_query(
+    state: MembershipState, query: Query, arrived_at: float, now: float
+) -> list[Effect]:
     try:
         is_match = all(
             filters.matches_local_node(state, query_filter, now)
@@ -433,7 +439,7 @@ def _handle_new_query(state: MembershipState, query: Query, now: float) -> list[
     if query.flags & wire.ACK_FLAG:
         effects += _send_response(state, query, None, flags=wire.ACK_FLAG)
     # The query may be kept, and its filters can take 30 times their size on the wire.
-    return effects + _dispatch_query(state, replace(query, filters=()), now)
+    return effects + _dispatch_query(state, replace(query, filters=()), arrived_at)
 
 
 def handle_local_response(
@@ -452,7 +458,9 @@ def _repeat_replies(state: MembershipState, query: Query) -> list[Effect]:
     return [packet for body in replies for packet in _send_reply(state, query, body)]
 
 
-def _dispatch_query(state: MembershipState, query: Query, now: float) -> list[Effect]:
+def _dispatch_query(
+    state: MembershipState, query: Query, arrived_at: float
+) -> list[Effect]:
     """Answer one of Serf's internal queries, or pass the query to local handlers."""
     if query.name == CONFLICT_QUERY:
         return _cast_vote(state, query)
@@ -465,7 +473,7 @@ def _dispatch_query(state: MembershipState, query: Query, now: float) -> list[Ef
         return [Count("dropped.unknown_query")]
 
     query_id = (query.ltime, query.id)
-    deadline = now + query.timeout_ns / 1e9
+    deadline = arrived_at + query.timeout_ns / 1e9
     state.serf.unanswered.put(query_id, (query, deadline))
     received = events.QueryReceived(
         query=query_id,

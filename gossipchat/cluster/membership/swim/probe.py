@@ -315,7 +315,7 @@ def handle_target_ack(
     probe = ping.probe
     # A helper's ack would otherwise count as the first, and start a detour.
     state.pending_pings.pop(probe.seq_no, None)
-    effects = detours.handle_direct_ack(state, probe) if is_direct else []
+    effects = detours.handle_direct_ack(state, probe, now) if is_direct else []
     # Even an ack that is too late for the probe shows that UDP is not blocked.
     effects += diagnosis.record_udp_ack(state, probe.name)
     target = state.members.get(probe.name)

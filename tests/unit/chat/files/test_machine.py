@@ -89,7 +89,13 @@ class Members:
     def needs_relay(self, key: AuthorKey) -> bool:
         return False
 
-    def may_relay(self, relay: AuthorKey, key: AuthorKey) -> bool:
+    def may_relay(self, relay: AuthorKey, key: AuthorKey, *, is_blocked: bool) -> bool:
+        return False
+
+    def possible_helpers(self, key: AuthorKey) -> list[AuthorKey]:
+        return []
+
+    def answers_pings(self, key: AuthorKey, since: float) -> bool:
         return False
 
     def likely_helper(self, key: AuthorKey) -> None:
@@ -127,7 +133,9 @@ class Transfers:
                         self._timers[effect.key] = self.now + effect.delay
                     case paths.SendTransferFrame(number, TransferSegment(token)):
                         ack = SegmentAck(token=token)
-                        effects += self.feed(paths.TransferFrameReceived(number, ack))
+                        effects += self.feed(
+                            paths.TransferFramesReceived(number, [ack])
+                        )
         return effects
 
     def _handle(self, event: Any) -> list[Any]:
@@ -167,11 +175,11 @@ def numbered_file(number: int) -> FileRef:
 
 def segment(
     *parts: bytes, connection: int = 0, is_partial: bool = False
-) -> paths.TransferFrameReceived:
+) -> paths.TransferFramesReceived:
     frame = TransferSegment(
         token=bytes(NONCE_BYTES), parts=parts, is_partial=is_partial
     )
-    return paths.TransferFrameReceived(connection, frame)
+    return paths.TransferFramesReceived(connection, [frame])
 
 
 def sent(effects: list[Any]) -> list[TransferMessage]:

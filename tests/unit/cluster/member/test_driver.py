@@ -289,7 +289,9 @@ def test_failure_to_handle_or_send_a_transfer_frame_closes_only_its_connection()
     None
 ):
     harness = Harness()
-    failed = HandlingFailed(transfers.TransferFrameReceived(3, BAD_FRAME), ValueError())
+    failed = HandlingFailed(
+        transfers.TransferFramesReceived(3, [BAD_FRAME]), ValueError()
+    )
 
     with logging_failures(ValueError, AttributeError):
         harness.perform(

@@ -23,6 +23,7 @@ from gossipchat.cluster.member.net.links.manager import LinkManager
 from gossipchat.cluster.replication import events
 from gossipchat.cluster.transfers import events as transfers
 from gossipchat.cluster.transfers.machine import MAX_CONNECTIONS
+from gossipchat.cluster.transfers.window import MAX_UNACKED_SEGMENTS
 from gossipchat.cluster.wire.frames import MAX_SEGMENT_BYTES, Frame, SegmentAck
 
 MAX_UNREAD_TOTAL = MAX_CONNECTIONS * MAX_SEGMENT_BYTES
@@ -92,10 +93,11 @@ class TransferManager(LinkManager):
         """Translate an event about a link into one about a transfer connection."""
         match event:
             case events.FrameReceived(number, frame):
-                is_ack = isinstance(frame, SegmentAck)
-                round_trip = self._tcp_round_trip(number) if is_ack else inf
+                frames = self._with_later_frames(number, frame)
+                has_ack = SegmentAck in map(type, frames)
+                round_trip = self._tcp_round_trip(number) if has_ack else inf
                 self.net.emit(
-                    transfers.TransferFrameReceived(number, frame, round_trip)
+                    transfers.TransferFramesReceived(number, frames, round_trip)
                 )
             case events.FramesReceived():
                 for received in event.frames:
@@ -108,6 +110,17 @@ class TransferManager(LinkManager):
             case events.LinkEnded(number):
                 self._withheld_acks.pop(number, None)
                 self.net.emit(transfers.TransferEnded(number, event.reason))
+
+    def _with_later_frames(self, number: int, first: Frame) -> list[Frame]:
+        """Add the frames that have already arrived, which may cancel a request."""
+        frames = [first]
+        link = self.open.get(number)
+        while link and link.has_input and len(frames) < MAX_UNACKED_SEGMENTS:
+            frame = link.read()
+            if frame is None:
+                break
+            frames.append(frame)
+        return frames
 
     def _tcp_round_trip(self, number: int) -> float:
         link = self.open.get(number)
