@@ -1,8 +1,10 @@
 """Test requests and handlers in the three kinds of cluster, over real sockets."""
 
 import asyncio
+import gc
 import sys
 import threading
+import tracemalloc
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -322,6 +324,88 @@ class ThreadedRequestTests(IntegrationTestCase):
                 member.request("n", bytes(100))
         self.flushLoggedErrors(RefusedError, RemoteError)
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 1)
+
+    async def test_request_canceled_during_a_short_stall_is_not_started(self) -> None:
+        """The request and its cancellation wait in the socket as separate frames."""
+        caller = await self.start_member("caller")
+        worker = Cluster(name="worker", seeds=[str(caller.address)], process=False)
+        payloads: list[bytes] = []
+        worker.answer("work", lambda query: payloads.append(query.payload))
+        await self.in_thread(lambda: worker.start().joined())
+        self.addCleanup(worker.abort)
+        await wait_until(lambda: len(caller.members()) == 2)
+        await caller.request("work", b"first", member="worker")
+        is_stalled, may_resume = threading.Event(), threading.Event()
+        self.addCleanup(may_resume.set)
+
+        def stall() -> None:
+            is_stalled.set()
+            may_resume.wait()
+
+        async def flush() -> None:
+            """Wait until the caller has written what was submitted before."""
+            with self.raises(RefusedError, "no member"):
+                await caller.request("work", member="nobody")
+
+        worker._lifecycle.reactor.callFromThread(stall)
+        await wait_until(is_stalled.is_set)
+        canceled = caller.request("work", b"canceled", member="worker")
+        await flush()
+        canceled.cancel()
+        await flush()
+        await flush()
+        may_resume.set()
+
+        await caller.request("work", b"last", member="worker")
+        self.assertEqual(payloads, [b"first", b"last"])
+        self.failureResultOf(canceled, CancelledError)
+
+    async def test_request_canceled_while_the_loop_is_busy_is_not_started(self) -> None:
+        caller = await self.start_member("caller")
+        payloads: list[bytes] = []
+        is_busy, may_resume, is_done = (threading.Event() for _ in range(3))
+        self.addCleanup(may_resume.set)
+
+        async def serve() -> None:
+            worker = AsyncCluster(name="worker", seeds=[str(caller.address)])
+            worker.answer("work", lambda query: payloads.append(query.payload))
+            async with worker:
+                await worker.joined()
+                is_busy.set()
+                may_resume.wait()
+                await asyncio.to_thread(is_done.wait, WAIT_TIMEOUT)
+
+        async def flush() -> None:
+            """Wait until the worker's member has read what was sent before."""
+            with self.raises(RefusedError, "no handler"):
+                await caller.request("other", member="worker")
+
+        served = Deferred.fromCoroutine(self.in_thread(lambda: asyncio.run(serve())))
+        await wait_until(lambda: is_busy.is_set() and len(caller.members()) == 2)
+        canceled = caller.request("work", b"canceled", member="worker")
+        await flush()
+        canceled.cancel()
+        await flush()
+        may_resume.set()
+
+        await caller.request("work", b"last", member="worker")
+        is_done.set()
+        await served
+        self.assertEqual(payloads, [b"last"])
+        self.failureResultOf(canceled, CancelledError)
+
+    def test_replies_are_freed_without_a_garbage_collection(self) -> None:
+        with Cluster(name="a") as member:
+            member.answer("get", lambda query: bytes(1 << 20))
+            gc.disable()
+            self.addCleanup(gc.enable)
+            tracemalloc.start()
+            self.addCleanup(tracemalloc.stop)
+
+            for _ in range(30):
+                member.request("get")
+
+            self.assertLess(tracemalloc.get_traced_memory()[0], 10 << 20)
 
     async def test_coroutines_send_and_serve_requests_on_their_loop(self) -> None:
         async def main() -> list[bytes]:

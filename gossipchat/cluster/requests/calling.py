@@ -546,7 +546,10 @@ class Calling:
         self, key: AuthorKey, obstacle: PathObstacle, now: float
     ) -> None:
         """Move on from a member that cannot be reached."""
-        self._refuse_waiting(key, OBSTACLES[obstacle], now)
+        problem = OBSTACLES[obstacle]
+        if obstacle is PathObstacle.UNREACHABLE and key in self._transfers.blocked:
+            problem += " over TCP, although it answers pings"
+        self._refuse_waiting(key, problem, now)
 
     def _refuse_waiting(self, key: AuthorKey, problem: str, now: float) -> None:
         self.candidates.avoid(key, now)

@@ -1,5 +1,6 @@
 """Test ``gossipchat request``, and the handlers with which a node answers."""
 
+import os
 import re
 import signal
 import sys
@@ -10,8 +11,9 @@ import pytest
 from gossipchat import Cluster, RemoteError, RequestLostError, WaitTimeoutError
 from gossipchat.api import schema
 from gossipchat.client import connect
-from testbed.lab import Lab
+from testbed.lab import Lab, NodeProcess
 from testbed.lab.lab_process import Program
+from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.nat import NatLab
 from testbed.lab.remote_team import RemoteTeam
 from tests.modes import both_modes
@@ -123,6 +125,49 @@ def test_cache_of_the_guide_answers_a_program_and_the_command(lab: Lab) -> None:
         "request", "get", "user/1", "--key", "shard-22", "--tag", "role=cache"
     )
     assert asked.stdout == "Ada"
+
+
+def warning_codes(node: NodeProcess) -> list[str]:
+    return [warning["code"] for warning in node.status()["warnings"]]
+
+
+@pytest.mark.full
+def test_hung_command_is_reported_and_refuses_requests_until_it_ends(lab: Lab) -> None:
+    fifo = lab.home / "fifo"
+    os.mkfifo(fifo)
+    handler = f'query:job=[ "$(cat)" != hang ] || cat {fifo}'
+    node = lab.start("anna", "--no-chat", "--event-handler", handler)
+    node.run_in_process("request", "job", "hang", "--timeout", "1")
+
+    lab.wait_for(lambda: warning_codes(node) == ["handler_stuck"])
+
+    assert "is stuck" in node.run_in_process("request", "job").stderr
+    fifo.write_bytes(b"")
+    lab.wait_for(lambda: not warning_codes(node))
+    node.run_cli("request", "job")
+
+
+@pytest.mark.full
+def test_link_without_tcp_is_reported_until_a_third_member_relays(
+    wired: NamespaceLab,
+) -> None:
+    options = ("--no-chat", *OPEN, "--event-handler", HANDLERS[0])
+    anna = wired.start("anna", *options)
+    ben = wired.start("ben", "--seed", anna.address, *options)
+    wired.wait_for_all_alive([anna, ben])
+    pair = f"{{ {wired.host_of('anna')}, {wired.host_of('ben')} }}"
+    rule = f"ip saddr {pair} ip daddr {pair} meta l4proto tcp"
+    wired.network.packet_filter.drop_matching(wired.host_of("anna"), rule)
+    words = ("request", "echo", "hi", "--member", "ben", "--timeout", "60")
+
+    assert "although it answers pings" in anna.run_in_process(*words).stderr
+    assert "path_blocked" in warning_codes(anna)
+
+    cleo = wired.start("cleo", "--seed", anna.address, *options)
+    wired.wait_for_all_alive([anna, ben, cleo])
+    wired.wait_for(lambda: anna.run_in_process(*words).stdout == "hi")
+    assert cleo.counter("transfers.forwarded") > 0
+    assert "path_blocked" not in warning_codes(anna)
 
 
 @pytest.mark.promise("nat")
