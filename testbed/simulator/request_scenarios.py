@@ -181,6 +181,12 @@ def cut_link(scenario: FaultScenario) -> None:
     scenario.cluster.partition([first], [second])
 
 
+def limit_tcp(scenario: FaultScenario) -> None:
+    """Drop all TCP or only large writes between two nodes, until the next heal."""
+    first, second = scenario.rng.sample(list(scenario.cluster.nodes), 2)
+    scenario.cluster.limit_tcp([first], [second], scenario.rng.choice([0, 1200]))
+
+
 def drain_and_exit(scenario: FaultScenario) -> None:
     """Drain a node as on SIGTERM, and end its process a moment later."""
     if scenario.can_stop_a_node():
@@ -190,4 +196,9 @@ def drain_and_exit(scenario: FaultScenario) -> None:
         scenario.kill(node)
 
 
-REQUEST_SCRIPT: dict[Action, int] = {**NAT_SCRIPT, cut_link: 6, drain_and_exit: 4}
+REQUEST_SCRIPT: dict[Action, int] = {
+    **NAT_SCRIPT,
+    cut_link: 6,
+    limit_tcp: 6,
+    drain_and_exit: 4,
+}
