@@ -343,10 +343,13 @@ def short_repr(value: object, limit: int = 80) -> str:
     """Return the repr of a value, truncated to about ``limit`` characters."""
     # Truncate before calling repr(). Malicious input can be megabytes long, or nested
     # deeply enough to overflow the stack.
-    if type(value) in (list, tuple, dict):
-        text = _ShortRepr().repr1(value, level=2)
-    elif isinstance(value, bytes | bytearray | str):
-        text = repr(value[:limit])
-    else:
-        text = repr(value)
+    try:
+        if type(value) in (list, tuple, dict):
+            text = _ShortRepr().repr1(value, level=2)
+        elif isinstance(value, bytes | bytearray | str):
+            text = repr(value[:limit])
+        else:
+            text = repr(value)
+    except Exception:  # A program's ``__repr__`` can fail, and so can a huge integer's.
+        text = object.__repr__(value)
     return text if len(text) <= limit else text[:limit] + "…"

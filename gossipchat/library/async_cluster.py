@@ -35,6 +35,7 @@ from gossipchat.library.threads.futures import (
     LockFreeFuture,
     LoopInbox,
     running_loop,
+    start_task,
     to_asyncio,
 )
 
@@ -82,6 +83,7 @@ class AsyncCluster(ThreadedCluster):
             await self._wait_for(self._leave(is_blocking=False))
             self._lifecycle.raise_loss(error)
 
+    @public_api
     async def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
         Wait until this member has joined, so that ``members`` lists the other members.
@@ -92,6 +94,7 @@ class AsyncCluster(ThreadedCluster):
         """Wait until this member has stopped, or for SIGTERM as in ``Cluster``."""
         return await self._call(self._lifecycle.wait_until_released)
 
+    @public_api
     async def join(self, *seeds: str) -> int:
         """Make one immediate attempt to join through the given seeds."""
         return await self._call(self._operations.join, *seeds)
@@ -145,16 +148,19 @@ class AsyncCluster(ThreadedCluster):
         """Call a function with each change of ownership. It may return an awaitable."""
         return self._subscribe_ownership(callback, keys, tags, min_members)
 
+    @public_api
     async def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
     ) -> dict[str, str]:
         """Update this member's tags."""
         return await self._call(self._operations.set_tags, put, drop)
 
+    @public_api
     async def forget(self, name: str) -> None:
         """Remove a member that is dead or has left from every node's member list."""
         await self._call(self._operations.forget, name)
 
+    @public_api
     async def rtt(self, name: str, other: str | None = None) -> float:
         """Estimate the round-trip time in seconds between two members."""
         return await self._call(self._operations.rtt, name, other)
@@ -165,6 +171,7 @@ class AsyncCluster(ThreadedCluster):
         """
         return await self._call(self._operations.reachability)
 
+    @public_api
     async def keyring(
         self,
         operation: Literal["list", "install", "use", "remove"],
@@ -177,6 +184,7 @@ class AsyncCluster(ThreadedCluster):
 
     # --- User events, queries and requests --------------------------------------------
 
+    @public_api
     async def event(
         self,
         name: str,
@@ -195,6 +203,7 @@ class AsyncCluster(ThreadedCluster):
         """Return an iterator over all user events from now on."""
         return self._iterate(self._events)
 
+    @public_api
     async def query(
         self,
         name: str,
@@ -299,12 +308,14 @@ class AsyncCluster(ThreadedCluster):
         """Send any number of broadcasts in order, much faster than a loop would."""
         return await self._broadcast(checked_payloads(payloads), topic)
 
+    @public_api
     async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
         Wait until another member has stored every broadcast made before this call.
         """
         await self._call(self._operations.flush, timeout)
 
+    @public_api
     async def caught_up(self, timeout: float | None = WAIT_TIMEOUT) -> int:
         """
         Compare logs with the neighbors, and wait until this member has what they had.
@@ -366,7 +377,7 @@ class AsyncCluster(ThreadedCluster):
             self._callback_tasks.remove(task)
             on_end(None if task.cancelled() else task.exception())
 
-        task = asyncio.ensure_future(awaitable)
+        task = start_task(awaitable)
         self._callback_tasks.add(task)  # The loop does not keep a task alive.
         task.add_done_callback(end)
 
@@ -398,6 +409,7 @@ class AsyncKeyValueStore(BaseStore):
         """
         return self._cluster._iterate(self._watch(prefix))
 
+    @public_api
     async def put(
         self,
         key: str,
@@ -411,10 +423,12 @@ class AsyncKeyValueStore(BaseStore):
             self._operations.put, key, value, ttl=ttl, owned=owned
         )
 
+    @public_api
     async def delete(self, key: str) -> bool:
         """Delete a key. This finishes and fails like ``put``."""
         return await self._cluster._call(self._operations.delete, key)
 
+    @public_api
     async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """Wait until another member has stored the writes made before this call."""
         await self._cluster._call(self._operations.flush, timeout)

@@ -74,6 +74,7 @@ class Cluster(ThreadedCluster):
             self._wait_for(self._leave(is_blocking=True))
             self._lifecycle.raise_loss(error)
 
+    @public_api
     def joined(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
         Wait until this member has joined, so that ``members`` lists the other members.
@@ -103,6 +104,7 @@ class Cluster(ThreadedCluster):
         """
         return self._call(self._lifecycle.wait_until_released)
 
+    @public_api
     def join(self, *seeds: str) -> int:
         """
         Make one immediate attempt to join through the given seeds.
@@ -216,6 +218,7 @@ class Cluster(ThreadedCluster):
         """
         return self._subscribe_ownership(callback, keys, tags, min_members)
 
+    @public_api
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
     ) -> dict[str, str]:
@@ -234,10 +237,12 @@ class Cluster(ThreadedCluster):
         """
         return self._call(self._operations.set_tags, put, drop)
 
+    @public_api
     def forget(self, name: str) -> None:
         """Remove a member that is dead or has left from every node's member list."""
         self._call(self._operations.forget, name)
 
+    @public_api
     def rtt(self, name: str, other: str | None = None) -> float:
         """
         Estimate the round-trip time in seconds between two members.
@@ -255,6 +260,7 @@ class Cluster(ThreadedCluster):
         """
         return self._call(self._operations.reachability)
 
+    @public_api
     def keyring(
         self,
         operation: Literal["list", "install", "use", "remove"],
@@ -280,6 +286,7 @@ class Cluster(ThreadedCluster):
 
     # --- User events, queries and requests --------------------------------------------
 
+    @public_api
     def event(
         self,
         name: str,
@@ -309,6 +316,7 @@ class Cluster(ThreadedCluster):
         """Return an iterator over all user events from now on."""
         return self._iterate(self._events)
 
+    @public_api
     def query(
         self,
         name: str,
@@ -503,6 +511,7 @@ class Cluster(ThreadedCluster):
         """
         return self._broadcast(checked_payloads(payloads), topic)
 
+    @public_api
     def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
         Wait until another member has stored every broadcast made before this call.
@@ -520,6 +529,7 @@ class Cluster(ThreadedCluster):
         """
         self._call(self._operations.flush, timeout)
 
+    @public_api
     def caught_up(self, timeout: float | None = WAIT_TIMEOUT) -> int:
         """
         Compare logs with the neighbors, and wait until this member has what they had.
@@ -628,6 +638,7 @@ class KeyValueStore(BaseStore):
         """
         return self._cluster._iterate(self._watch(prefix))
 
+    @public_api
     def put(
         self,
         key: str,
@@ -658,6 +669,7 @@ class KeyValueStore(BaseStore):
         """
         self._cluster._call(self._operations.put, key, value, ttl=ttl, owned=owned)
 
+    @public_api
     def delete(self, key: str) -> bool:
         """
         Delete a key. This finishes and fails like ``put``.
@@ -671,6 +683,7 @@ class KeyValueStore(BaseStore):
         """
         return self._cluster._call(self._operations.delete, key)
 
+    @public_api
     def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """
         Wait until another member has stored the writes made before this call.

@@ -1,12 +1,13 @@
 """The arguments of a cluster's constructor, and the settings that they stand for."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
 
-from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.errors import ConfigError, RefusedError, UsageError
 from gossipchat.base.types import split_host_port
 from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.wire.keyring import MAX_KEYS, KeyRing, parse_key
@@ -42,13 +43,13 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
         """Return the settings and any keys, or raise ``UsageError``."""
         advertise = self.advertise
         settings = MemberSettings(
-            data_dir=None if self.data is None else Path(self.data),
+            data_dir=_parse_path("data", self.data),
             listen=split_host_port(self.listen),
             advertise=None if advertise is None else split_host_port(advertise),
             reachable=self.reachable,
             name=self.name,
             seeds=tuple(split_host_port(seed) for seed in self.seeds),
-            keyring=None if self.keyring_file is None else Path(self.keyring_file),
+            keyring=_parse_path("keyring", self.keyring_file),
             open=self.open,
             replay=self.replay,
             grace=self.grace,
@@ -64,6 +65,13 @@ class MemberOptions(Struct, frozen=True, kw_only=True):
             return settings, _parse_keyring(self.keys)
         _require_key_if_needed(settings)
         return settings, None
+
+
+def _parse_path(name: str, text: str | None) -> Path | None:
+    try:
+        return None if text is None else Path(os.fsdecode(os.fsencode(text)))
+    except UnicodeError:
+        raise ConfigError(name, text, "must be a valid file name") from None
 
 
 def _parse_keyring(keys: Sequence[str]) -> KeyRing:

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from msgspec import Struct
-from twisted.logger import Logger, LogLevel
-from twisted.python.failure import Failure
+from twisted.logger import Logger
 
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.stability import Stable
@@ -25,8 +25,10 @@ from gossipchat.cluster.member.async_utils import Unsubscribe
 from gossipchat.cluster.membership.core.serf_state import MAX_INCOMING_QUERIES
 from gossipchat.cluster.requests.events import Task
 from gossipchat.cluster.requests.messages import RequestOutcome, encode_reason
+from gossipchat.library.argument_checks import invalid_argument, plain_bytes
 from gossipchat.library.keys.member_view import ProgramView
 from gossipchat.library.stages import BaseLifecycle
+from gossipchat.library.subscriptions import log_program_error
 
 log = Logger()
 
@@ -166,26 +168,31 @@ class Job:
 
     def end(self, response: object) -> None:
         """Send what the handler has returned."""
-        if isinstance(response, (bytes, bytearray, memoryview)):
-            self._report(RequestOutcome.OK, bytes(response))
-        elif response is None:
-            self._report(RequestOutcome.OK, None)
+        try:
+            data = None if response is None else _reply_from(response)
+        except BaseException as exc:
+            self.fail(exc)
         else:
-            problem = (
-                f"the handler must return bytes or None, not {short_repr(response)}"
-            )
-            self.fail(UsageError(problem))
+            self._report(RequestOutcome.OK, data)
 
     def fail(self, error: BaseException) -> None:
         """Report the handler's exception to the caller, and log it."""
-        # The refusal of a call that the handler made says nothing about what the
-        # handler did before it, so another member must not repeat that.
-        is_refusal = isinstance(error, RefusedError) and not error.is_from_library
-        if is_refusal and self.is_request:
-            self.refuse(_text_of(error) or "its handler raised RefusedError")
+        kind = "an exception"
+        text = ""
+        is_refusal = False
+        # The job must end, whichever of the exception's methods are broken.
+        with suppress(BaseException):
+            kind = type(error).__name__
+            if issubclass(type(error), RefusedError) and self.is_request:
+                # The refusal of a call that the handler made says nothing about what
+                # the handler did before it, so another member must not repeat that.
+                is_refusal = not cast(RefusedError, error).is_from_library
+            text = str.__str__(str(error))
+        if is_refusal:
+            self.refuse(text or "its handler raised RefusedError")
             return
         log_failure(self._task, error)
-        reason = f"{type(error).__name__}: {_text_of(error)}".removesuffix(": ")
+        reason = f"{kind}: {text}".removesuffix(": ")
         self._report(RequestOutcome.FAILED, encode_reason(reason))
 
     def cancel(self) -> None:
@@ -234,8 +241,8 @@ class ProgramHandlers:
         if name.startswith("_serf_"):
             raise UsageError(f"the query name {name!r} is reserved by Serf")
         if concurrency < 1:
-            raise UsageError(
-                f"answer: concurrency is {concurrency}, but must be at least 1"
+            raise invalid_argument(
+                "answer", "concurrency", concurrency, "be at least 1"
             )
         registration = _Registration(handler, runner)
         self._handlers[name] = registration
@@ -263,17 +270,16 @@ class ProgramHandlers:
 
 def log_failure(task: Task, error: BaseException) -> None:
     """Log why a handler has produced no reply."""
-    log.failure(
-        "the handler for {kind} {name!r} failed",
-        Failure(error),
-        level=LogLevel.error,
-        kind="request" if task.query is None else "query",
-        name=task.name,
+    kind = "request" if task.query is None else "query"
+    log_program_error(
+        log, "the handler for {kind} {name!r} failed", error, kind=kind, name=task.name
     )
 
 
-def _text_of(error: BaseException) -> str:
+def _reply_from(response: object) -> bytes:
     try:
-        return str(error)
-    except Exception:  # The job must end even if the program's ``__str__`` is broken.
-        return ""
+        return plain_bytes(response)
+    except Exception:
+        raise UsageError(
+            f"the handler must return bytes or None, not {short_repr(response)}"
+        ) from None

@@ -9,7 +9,7 @@ from twisted.internet import defer
 from gossipchat.base.errors import WaitTimeoutError
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.requests.events import Call, CallResult, selector
-from gossipchat.library.argument_checks import check_request, checked_tags
+from gossipchat.library.argument_checks import checked_argument, checked_tags
 from gossipchat.library.keys.hashing import encode_key
 from gossipchat.library.keys.readers import check_not_own_key
 from gossipchat.library.lifecycle import Lifecycle
@@ -26,11 +26,11 @@ def make_call(
     name: str,
     payload: bytes | bytearray | memoryview,
     *,
-    member: str | None,
-    key: str | bytes | None,
+    member: str | None = None,
+    key: str | bytes | None = None,
     tags: Mapping[str, str] | None,
     timeout: float,
-    retry: bool,
+    retry: bool = False,
     token: Callable[[CallResult], object] | None = None,
 ) -> Call:
     """
@@ -38,17 +38,22 @@ def make_call(
 
     ``public_api`` would take longer than the rest of a request.
     """
-    check_request(name, payload, member, timeout, retry)
+    if member is not None:
+        member = checked_argument(
+            "request", "member", member, str, "be a member's name"
+        )
     job = current_job.get()
     call = Call(
         token=token,
-        name=name,
-        payload=bytes(payload),
-        timeout=timeout,
+        name=checked_argument("request", "name", name, str, "be str"),
+        payload=checked_argument("request", "payload", payload, bytes, "be bytes"),
+        timeout=checked_argument(
+            "request", "timeout", timeout, float, "be a number of seconds"
+        ),
         member=member,
-        key=None if key is None else encode_key(key),
+        key=None if key is None else encode_key("request", key),
         tags=() if tags is None else selector(checked_tags("request", tags)),
-        retry=retry,
+        retry=checked_argument("request", "retry", retry, bool, "be bool"),
         callers=() if job is None else job.callers(lifecycle),
     )
     if key is not None:
@@ -62,16 +67,21 @@ async def send_call(lifecycle: Lifecycle, call: Call) -> bytes:
     reactor = lifecycle.running().reactor
     if not lifecycle.has_joined:
         deadline = reactor.seconds() + call.timeout
-        waiting = deferred(lifecycle.wait_to_send)("request")
-        try:
-            await waiting.addTimeout(call.timeout, reactor)
-        except defer.TimeoutError:
-            raise WaitTimeoutError(
-                f"request {call.name!r} was not sent within {call.timeout:g} s, because"
-                " this member has not joined"
-            ) from None
+        await wait_for_join(lifecycle, call.name, call.timeout)
         call = replace(call, timeout=max(0.0, deadline - reactor.seconds()))
     return reply_of(await lifecycle.running().requests.call(call))
+
+
+async def wait_for_join(lifecycle: Lifecycle, name: str, seconds: float) -> None:
+    """Wait until a request with the given name and timeout can be sent."""
+    reactor = lifecycle.running().reactor
+    try:
+        await deferred(lifecycle.wait_to_send)("request").addTimeout(seconds, reactor)
+    except defer.TimeoutError:
+        raise WaitTimeoutError(
+            f"request {name!r} was not sent within {seconds:g} s, because this member"
+            " has not joined"
+        ) from None
 
 
 def reply_of(result: CallResult) -> bytes:

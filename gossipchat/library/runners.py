@@ -3,16 +3,18 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from inspect import isawaitable
 from queue import SimpleQueue
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from gossipchat.base.errors import UsageError
 from gossipchat.library.queries import Job, Response, current_job
 from gossipchat.library.subscriptions import StopNotice
-from gossipchat.library.threads.futures import LoopInbox
+from gossipchat.library.threads.futures import LoopInbox, start_task
 from gossipchat.library.threads.member_thread import CallbackThread
 
 _Worker = tuple[CallbackThread, "SimpleQueue[Job | None]"]
@@ -124,8 +126,8 @@ class LoopRunner:
         _call_handler(job, self._await)
 
     def _await(self, job: Job, response: Awaitable[Response]) -> None:
-        task = asyncio.ensure_future(response)
-        if job.is_request and isinstance(task, asyncio.Task):
+        task = start_task(response)
+        if job.is_request:
             task.set_name(REQUEST_TASK_NAME)
         self._tasks[task] = job  # The loop does not keep a task alive.
         task.add_done_callback(self._end)
@@ -147,18 +149,41 @@ class ReactorRunner:
 
     def start(self, job: Job) -> None:
         """Call the handler now."""
-        _call_handler(job, _await_on_reactor)
+        # The job has logged an exit, which would skip the member's other jobs.
+        with suppress(KeyboardInterrupt, SystemExit):
+            _call_handler(job, _await_job)
 
     def finish(self) -> None:
         """Do nothing, because there are no threads."""
 
 
-def _await_on_reactor(job: Job, response: Awaitable[Response]) -> None:
-    async def wait() -> Response:
-        return await response
+def await_on_reactor(
+    awaitable: Awaitable[object],
+    on_result: Callable[[object], None],
+    on_error: Callable[[BaseException], None],
+) -> None:
+    """Await what the program has returned, and pass on its result or its exception."""
 
-    waiting = Deferred.fromCoroutine(wait())
-    waiting.addCallbacks(job.end, lambda failure: job.fail(failure.value))
+    async def wait() -> None:
+        # Twisted would inspect the result or the exception, which can fail.
+        try:
+            result = await awaitable
+        except GeneratorExit:
+            raise  # The garbage collector may be closing this, on any thread.
+        except BaseException as exc:
+            on_error(exc)
+        else:
+            on_result(result)
+
+    def handle_own_exit(failure: Failure) -> None:
+        failure.trap(GeneratorExit)
+        on_error(GeneratorExit())
+
+    Deferred.fromCoroutine(wait()).addErrback(handle_own_exit)
+
+
+def _await_job(job: Job, response: Awaitable[Response]) -> None:
+    await_on_reactor(response, job.end, job.fail)
 
 
 def _call_handler(
@@ -175,7 +200,7 @@ def _call_handler(
             return
     except BaseException as exc:
         job.fail(exc)
-        if isinstance(exc, KeyboardInterrupt | SystemExit):
+        if issubclass(type(exc), KeyboardInterrupt | SystemExit):
             raise
     else:
         job.end(response)

@@ -427,6 +427,25 @@ class ThreadedRequestTests(IntegrationTestCase):
 
         self.assertEqual(replies, [b"X", b"Y", b"Z"])
 
+    async def test_runs_that_return_the_same_future_all_end(self) -> None:
+        async def main() -> list[bytes]:
+            async with AsyncCluster() as member:
+                shared = asyncio.get_running_loop().create_future()
+                runs = []
+
+                def join_load(query: IncomingQuery) -> asyncio.Future[bytes]:
+                    runs.append(query)
+                    if len(runs) == 2:
+                        shared.set_result(b"row")
+                    return shared
+
+                member.answer("load", join_load)
+                return await asyncio.gather(*(member.request("load") for _ in "12"))
+
+        replies = await self.in_thread(lambda: asyncio.run(main()))
+
+        self.assertEqual(replies, [b"row", b"row"])
+
 
 class ChildThreadedRequestTests(InChildProcesses, ThreadedRequestTests):
     pass

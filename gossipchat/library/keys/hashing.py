@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.rendezvous import score
+from gossipchat.library.argument_checks import checked_argument
 
 Name = TypeVar("Name", bound=str)
 
@@ -27,7 +28,7 @@ def owner_of(key: str | bytes, names: Iterable[Name]) -> Name:
     Raises:
         UsageError: There are no names, or an argument has the wrong type.
     """
-    encoded_key = encode_key(key)
+    encoded_key = encode_key("owner_of", key)
     if isinstance(names, str) or not isinstance(names, Iterable):
         raise UsageError(f"names is {short_repr(names)}, but must be a list of names")
     owner = max(
@@ -40,13 +41,11 @@ def owner_of(key: str | bytes, names: Iterable[Name]) -> Name:
     return owner
 
 
-def encode_key(key: str | bytes) -> bytes:
-    """Return the bytes to hash for a key, or raise ``UsageError``."""
-    if isinstance(key, str):
-        return encode_text(key)
-    if not isinstance(key, bytes):
-        raise UsageError(f"the key is {short_repr(key)}, but must be str or bytes")
-    return key
+def encode_key(method: str, key: str | bytes) -> bytes:
+    """Return the bytes to hash for a method's key, or raise ``UsageError``."""
+    if type(key) is not str and type(key) is not bytes:
+        key = checked_argument(method, "key", key, str | bytes, "be str or bytes")
+    return encode_text(key) if isinstance(key, str) else key
 
 
 def encode_text(text: str) -> bytes:
@@ -55,6 +54,6 @@ def encode_text(text: str) -> bytes:
         raise UsageError(f"each name must be a str, not {short_repr(text)}")
     # The name of a Serf agent can be any bytes, and is decoded with the same handler.
     try:
-        return text.encode(errors="surrogateescape")
+        return str.encode(text, errors="surrogateescape")
     except UnicodeEncodeError:
         raise UsageError(f"{short_repr(text)} is not valid Unicode") from None

@@ -160,7 +160,9 @@ class OwnershipWatch(Watchers[OwnershipChange[Key]]):
         self._keys: dict[bytes, list[Key]] = {}
         """The keys as the program gave them. It can have given one in two ways."""
         for key in keys:
-            self._keys.setdefault(encode_key(key), []).append(key)
+            self._keys.setdefault(encode_key("ownership", key), []).append(key)
+        # A key that cannot be hashed or compared must fail here, not on the reactor.
+        self._as_given(self._keys)
         self.grants = Grants(tags, self._keys)
         self.turn: Turn | None = None
         self.ended: Signal[None] = Signal()
@@ -348,7 +350,7 @@ class CallbackWatch(OwnershipWatch[Key]):
                 self._host._await(result, self._end_call)
                 return
         except BaseException as exc:
-            is_exit = not isinstance(exc, Exception)
+            is_exit = not issubclass(type(exc), Exception)
             self._end_call(None if is_exit else exc)
             if is_exit:
                 raise

@@ -2,11 +2,15 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
 from contextlib import suppress
+from copy import copy
+from inspect import iscoroutine
 from threading import Lock
 from typing import Any, Generic, TypeVar
+
+from gossipchat.base.errors import GossipChatError
 
 T = TypeVar("T")
 
@@ -49,7 +53,7 @@ class LockFreeFuture(Generic[T]):
         """Return the value of a future that is done, or raise its error."""
         first = self._results[0]
         if isinstance(first, BaseException):
-            raise first
+            raise _detached(first)
         return first[0]
 
     def set_result(self, value: T) -> None:
@@ -126,6 +130,20 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
+def start_task(awaitable: Awaitable[T]) -> asyncio.Task[T]:
+    """
+    Await something in a new task of the running loop.
+
+    ``ensure_future`` would return a future as it is, although it may belong to another
+    loop, or be shared by several calls.
+    """
+
+    async def wait() -> T:
+        return await awaitable
+
+    return asyncio.create_task(awaitable if iscoroutine(awaitable) else wait())
+
+
 def wait_for_result(future: LockFreeFuture[T]) -> T:
     """Block until a future has a result. An interruption cancels the future."""
     # Unlike setting an ``Event``, releasing a lock never waits for this thread.
@@ -157,7 +175,7 @@ def to_asyncio(
         if future.cancelled():
             wrapper.cancel()
         elif (error := future.exception()) is not None:
-            wrapper.set_exception(error)
+            wrapper.set_exception(_detached(error))
         else:
             wrapper.set_result(future.result())
 
@@ -168,3 +186,17 @@ def to_asyncio(
     wrapper.add_done_callback(lambda _: future.cancel())
     future.when_done(notify_loop)
     return wrapper
+
+
+def _detached(error: BaseException) -> BaseException:
+    """
+    Copy a future's error for its caller, if it is an expected one.
+
+    The caller's frames refer to the future. Raising the future's own error would close
+    a cycle, which keeps the call's payload until the next garbage collection.
+    """
+    if not isinstance(error, GossipChatError):
+        return error
+    duplicate = copy(error)
+    duplicate.__cause__ = error.__cause__
+    return duplicate

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import ForkedError, UsageError
+from gossipchat.base.errors import ForkedError, GossipChatError, UsageError
 from gossipchat.library.public_errors import STOPPED
 from gossipchat.library.threads.forks_and_exits import registry
 from gossipchat.library.threads.futures import LockFreeFuture
@@ -238,7 +238,10 @@ class MemberThread:
         def copy_result(value: object) -> None:
             self._pending.discard(future)
             if isinstance(value, Failure):
-                future.set_exception(cast(BaseException, value.value))
+                error = cast(BaseException, value.value)
+                if isinstance(error, GossipChatError):
+                    error.__traceback__ = None  # Its frames refer to the future.
+                future.set_exception(error)
             else:
                 future.set_result(value)
 
