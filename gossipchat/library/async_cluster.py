@@ -10,7 +10,9 @@ from typing import Literal, ParamSpec, Self, TypeVar, cast
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
+from gossipchat.base.errors import GossipChatError
 from gossipchat.base.status import NodeStatus
+from gossipchat.base.types import NodeName
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.member.kv_watch import KeyChange
@@ -23,6 +25,7 @@ from gossipchat.library.key_value_store import BaseStore
 from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, IncomingQuery, Response
+from gossipchat.library.request_all import send_to_all
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
 from gossipchat.library.runners import LoopRunner
 from gossipchat.library.subscriptions import (
@@ -263,6 +266,19 @@ class AsyncCluster(ThreadedCluster):
             self._member.submit_call(CancelCall(call.token))
             raise
         return reply_of(result)
+
+    @public_api
+    async def request_all(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        *,
+        tags: Mapping[str, str] | None = None,
+        timeout: float = REQUEST_TIMEOUT,
+    ) -> dict[NodeName, bytes | GossipChatError]:
+        """Run a handler on every member with the tags, and return each outcome."""
+        call = make_call(self._lifecycle, name, payload, tags=tags, timeout=timeout)
+        return await self._call(send_to_all, self._member, call)
 
     @public_api
     def answer(

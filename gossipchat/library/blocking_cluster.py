@@ -9,8 +9,9 @@ from typing import Literal, ParamSpec, Self, TypeVar
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.status import NodeStatus
+from gossipchat.base.types import NodeName
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.member.kv_watch import KeyChange
@@ -23,6 +24,7 @@ from gossipchat.library.key_value_store import BaseStore
 from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import IncomingQuery, Response
+from gossipchat.library.request_all import send_to_all
 from gossipchat.library.requests import REQUEST_TIMEOUT, make_call, reply_of
 from gossipchat.library.runners import ThreadRunner
 from gossipchat.library.subscriptions import PagedSource, ReadObserver, Subscription
@@ -412,6 +414,40 @@ class Cluster(ThreadedCluster):
             future.cancel()
             if future.cancelled():
                 self._member.submit_call(CancelCall(call.token), may_block=True)
+
+    @public_api
+    def request_all(
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        *,
+        tags: Mapping[str, str] | None = None,
+        timeout: float = REQUEST_TIMEOUT,
+    ) -> dict[NodeName, bytes | GossipChatError]:
+        """
+        Run a handler on every member with the tags, and return each outcome.
+
+        The candidates are the live members that are not draining, including this one
+        and any Serf agents, which refuse. Each is asked once, as by
+        ``request(member=...)``, and up to 128 at a time. This name is provisional.
+
+        Args:
+            name: The name under which the members have called ``answer``.
+            payload: Up to 4 MiB, like each reply.
+            tags: If given, only members that have all of these tags are candidates.
+            timeout: Seconds to wait for all replies.
+
+        Returns:
+            Each candidate's reply, or the exception that ``request`` would have raised
+            for it, in the order of their names.
+
+        Raises:
+            UsageError: An argument is invalid, or the payload is too large.
+            RefusedError: There is no candidate, or this member cannot join.
+            WaitTimeoutError: This member has not joined in time, and has sent nothing.
+        """
+        call = make_call(self._lifecycle, name, payload, tags=tags, timeout=timeout)
+        return self._call(send_to_all, self._member, call)
 
     @public_api
     def answer(

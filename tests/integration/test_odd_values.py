@@ -59,6 +59,7 @@ CLUSTER_CALLS: dict[str, list[dict[str, Any]]] = {
         {**CALL, "key": "job", "tags": TAGS},
         {**CALL, "key": b"job1"},
     ],
+    "request_all": [{**CALL, "tags": TAGS, "timeout": PATIENT}],
     "rtt": [{"name": "self", "other": "self"}],
     "set_tags": [{"put": {"zone": "a"}, "drop": ["rack"]}],
     "subscribe": [{"callback": ignore}],

@@ -1,6 +1,7 @@
 """Test requests and handlers in the three kinds of cluster, over real sockets."""
 
 import asyncio
+import contextlib
 import gc
 import sys
 import threading
@@ -445,6 +446,24 @@ class ThreadedRequestTests(IntegrationTestCase):
         replies = await self.in_thread(lambda: asyncio.run(main()))
 
         self.assertEqual(replies, [b"row", b"row"])
+
+    async def test_failed_call_frees_its_payload_without_a_garbage_collection(
+        self,
+    ) -> None:
+        payload = bytes(100_000)
+        references = sys.getrefcount(payload)
+        self.addCleanup(gc.enable)
+        gc.disable()
+        member = Cluster().start()
+        self.addCleanup(member.abort)
+
+        member.request_all("missing", payload)
+        with contextlib.suppress(RefusedError):
+            member.request_all("missing", payload, tags={"role": "none"})
+        with contextlib.suppress(UsageError):
+            member.kv().put("key", payload)
+
+        await wait_until(lambda: sys.getrefcount(payload) == references)
 
 
 class ChildThreadedRequestTests(InChildProcesses, ThreadedRequestTests):
