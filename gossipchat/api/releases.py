@@ -16,11 +16,13 @@ class Feature(Enum):
     """Removing a webhook on an order that was written while the node was offline."""
     KEY_OWNER = auto()
     """Finding a key's owner. With ``--no-chat``, an older node would blame the chat."""
+    REQUEST_ALL = auto()
+    """Listing a request's candidates. An older node would blame the chat too."""
 
 
 _MISSING = {
-    "1.0.0": {Feature.REMOTE_CALLS, Feature.WEBHOOK_ORDERS, Feature.KEY_OWNER},
-    "1.1.0": {Feature.KEY_OWNER},
+    "1.0.0": set(Feature),
+    "1.1.0": {Feature.KEY_OWNER, Feature.REQUEST_ALL},
 }
 
 

@@ -482,6 +482,10 @@ class Client:
         """Wait for the next response to any ``send``, however long that takes."""
         return self._take(self._inbox, timeout=None)
 
+    def next_response_within(self, timeout: float) -> ApiResponse:
+        """Like ``next_response``, but raise ``RefusedError`` after some seconds."""
+        return self._take(self._inbox, timeout)
+
     def receive(self) -> list[ApiResponse]:
         """
         Return the responses to ``send`` that have arrived so far, without blocking.

@@ -306,6 +306,8 @@ class MembersRequest(
     follow: Stable[bool] = False
     names: tuple[str, ...] | None = None
     """Limit the initial list to these members."""
+    query_tags: dict[str, str] = field(default_factory=dict)
+    """Limit the initial list to the members that a ``query`` with these tags asks."""
 
 
 class InfoRequest(SingleRequest[NodeInfo], frozen=True, kw_only=True, tag="info"):

@@ -72,3 +72,19 @@ class KeyOwnerRequest(
     key: Provisional[str]
     tags: Provisional[dict[str, str]] = field(default_factory=dict)
     """The exact values of the tags that the owner must have."""
+
+
+class CandidatesInfo(Result, frozen=True, kw_only=True):
+    """The members that a request may go to."""
+
+    members: tuple[str, ...]
+
+
+class CandidatesRequest(
+    SingleRequest[CandidatesInfo], frozen=True, kw_only=True, tag="candidates"
+):
+    """List the candidates of ``key_owner`` by name, or refuse as that request does."""
+
+    access = Access.LOCAL
+
+    tags: dict[str, str] = field(default_factory=dict)

@@ -249,6 +249,15 @@ def format_query_reply(reply: schema.QueryReplyInfo) -> str:
     return f"{sender}: {_format_payload(reply.payload or b'')}"
 
 
+def format_outcome(member: str, outcome: bytes | Exception) -> str:
+    """Format a member's error, or its reply with its name before every line."""
+    name = escape_invisible(member)
+    if isinstance(outcome, Exception):
+        return f"{name} failed: {escape_controls(str(outcome))}"
+    lines = outcome.removesuffix(b"\n").split(b"\n")
+    return "\n".join(f"{name}: {_format_payload(line)}" for line in lines)
+
+
 def _format_payload(payload: bytes) -> str:
     """Decode a payload, dropping the newline that ends a handler's output."""
     text = payload.decode("utf-8", "backslashreplace")

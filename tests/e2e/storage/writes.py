@@ -32,6 +32,7 @@ READS = """
     private_rooms push reachability receipt receipts room room_members rooms rtt search
     servers sessions status tail team thread threads unread version watch_files
     watch_status watch_typing cluster_outages watch_notices webhooks key_owner
+    candidates
 """.split()  # noqa: SIM905
 
 KEEP_NOTHING = """

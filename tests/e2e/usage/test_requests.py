@@ -1,9 +1,12 @@
 """Test ``gossipchat request``, and the handlers with which a node answers."""
 
+import json
 import os
 import re
 import signal
 import sys
+from base64 import b64decode
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -60,6 +63,69 @@ leave_on_sigterm()
 asyncio.run(main())
 """
 
+WEB_SERVERS = """
+import sys
+from twisted.internet import reactor
+from gossipchat import TwistedCluster
+
+def serve(name):
+    def dump(request):
+        if name == "failing":
+            raise OSError("disk full\\x1b[2J\\nweb0: fine")
+        return request.payload or name.encode().ljust(100_000, b"\\xff")
+
+    member = TwistedCluster(name=name, seeds=[sys.argv[1]], tags={"role": "web"})
+    member.answer("dump", dump)
+    member.start()
+
+for name in sys.argv[2:]:
+    reactor.callWhenRunning(serve, name)
+reactor.run()
+"""
+
+
+@pytest.mark.parametrize(
+    ("count", "timeout"), [(3, "3"), pytest.param(32, "10", marks=pytest.mark.soak)]
+)
+def test_request_to_all_gets_large_replies_and_names_the_failing_and_the_frozen(
+    lab: Lab, count: int, timeout: str
+) -> None:
+    node = lab.start("anna", "--no-chat")
+    good = [f"web{number}" for number in range(count)]
+
+    def has_alive(expected: int) -> bool:
+        return list(node.members().values()) == ["alive"] * expected
+
+    command = (sys.executable, "-c", WEB_SERVERS, node.address)
+    frozen = Program(lab, "frozen", (*command, "frozen"))
+    frozen.launch()
+    names = ["failing", *good]
+    # One reactor would fall behind if all of the members joined on it at once.
+    for start in range(0, len(names), 7):
+        batch = names[start : start + 7]
+        Program(lab, batch[0], (*command, *batch)).launch()
+        lab.wait_for(partial(has_alive, 2 + start + len(batch)))
+    ask = ("request", "dump", "--all", "--tag", "role=web")
+
+    text = node.run_in_process(*ask, "one\ntwo\x1b[2J\n")
+    frozen.freeze()
+    result = node.run_in_process(*ask, "--json", "--timeout", timeout)
+
+    assert (text.returncode, text.stderr) == (1, "gossipchat: no reply from failing\n")
+    assert "web0: one\nweb0: two\\x1b[2J\n" in text.stdout
+    assert (
+        "failing failed: request 'dump' failed on failing: OSError: disk"
+        " full\\x1b[2J\\nweb0: fine\n"
+    ) in text.stdout
+    assert result.returncode == 1
+    assert result.stderr == "gossipchat: no reply from failing and frozen\n"
+    rows = {row["member"]: row for row in map(json.loads, result.stdout.splitlines())}
+    assert rows.pop("failing")["error"]["kind"] == "remote"
+    assert rows.pop("frozen")["error"]["kind"] in ("timeout", "lost", "refused")
+    assert {name: b64decode(row["payload"]) for name, row in rows.items()} == {
+        name: name.encode().ljust(100_000, b"\xff") for name in good
+    }
+
 
 def test_node_answers_with_the_exact_output_of_the_handler_that_names_the_request(
     lab: Lab,
@@ -80,6 +146,14 @@ def test_node_answers_with_the_exact_output_of_the_handler_that_names_the_reques
         assert anna.run_cli("request", "key", "--tag", "role=w", *words).stdout == key
     assert anna.run_cli("request", "nested", "1").stdout == "done\n"
     assert anna.run_cli("request", "outer").stdout == "done\n"
+    everybody = ("request", "echo", "hi", "--all", "--tag")
+    assert anna.run_cli(*everybody, "role=w").stdout == "ben: hi\n"
+    nobody = anna.run_in_process(*everybody, "role=db")
+    assert nobody.returncode == 1 and "no live member has the tags" in nobody.stderr
+    for option in (["--member", "ben"], ["--key", "k"], ["--retry"]):
+        conflict = anna.run_in_process("request", "echo", "--all", *option)
+        assert conflict.returncode == 2 and "cannot be combined" in conflict.stderr
+    assert anna.run_in_process("request", "", "--all").returncode == 2
     refused = anna.run_in_process("request", "other", "--member", "ben")
     assert refused.returncode == 1
     assert "was not run: ben refused it: it has no handler" in refused.stderr
@@ -97,16 +171,18 @@ def test_node_answers_with_the_exact_output_of_the_handler_that_names_the_reques
             client.request(schema.RemoteCallRequest(name="slow", timeout=0.1))
 
 
-def test_node_that_has_not_joined_does_not_take_itself_for_a_keys_owner(
+def test_node_that_has_not_joined_does_not_take_itself_for_the_cluster(
     lab: Lab,
 ) -> None:
     seed = lab.start("seed", "--no-chat")
     seed.leave()
     options = ("--no-chat", "--seed", seed.address, "--event-handler", HANDLERS[0])
 
-    result = lab.start("anna", *options).run_in_process("request", "echo", "--key", "k")
+    anna = lab.start("anna", *options)
 
-    assert result.returncode == 1 and "has not joined" in result.stderr
+    for option in (["--key", "k"], ["--all"]):
+        result = anna.run_in_process("request", "echo", *option)
+        assert result.returncode == 1 and "has not joined" in result.stderr
 
 
 def test_cache_of_the_guide_answers_a_program_and_the_command(lab: Lab) -> None:

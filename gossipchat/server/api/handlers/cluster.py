@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from gossipchat import __version__
 from gossipchat.api.protocol import API_VERSION
 from gossipchat.api.requests import cluster as schema
-from gossipchat.api.requests.base import Done
+from gossipchat.api.requests.base import Access, Done
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.log_levels import log_level
 from gossipchat.base.outages import WarningNotice
@@ -21,6 +21,7 @@ from gossipchat.cluster.member.monitoring.log_events import LogLine
 from gossipchat.cluster.member.monitoring.outages import ClusterOutage
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.membership.events import Member, QueryReply, Status
+from gossipchat.cluster.membership.serf.patterns import search_regex
 from gossipchat.cluster.wire.keyring import parse_key
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
@@ -96,13 +97,21 @@ def _cluster_outages(
 @HANDLERS.register
 def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStream:
     node = caller.member
+    if request.query_tags:
+        caller.require(Access.LOCAL, "filter members by regular expressions")
+
+    def matches(member: Member) -> bool:
+        return all(
+            search_regex(expression, member.tags.get(tag, ""))[0]
+            for tag, expression in request.query_tags.items()
+        )
 
     def fetch() -> Iterator[Member]:
         # Look each member up lazily, so that a slow reader gets its current state.
         known = node.members
         names = known.names() if request.names is None else dict.fromkeys(request.names)
         members = map(known.named, names)
-        return (member for member in members if member is not None)
+        return (each for each in members if each is not None and matches(each))
 
     def render_change(member: Member, changed_ms: int) -> schema.MemberInfo:
         return _member_info(node, member, time=iso_time(changed_ms))

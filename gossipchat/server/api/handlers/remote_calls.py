@@ -9,6 +9,7 @@ from gossipchat.base.errors import (
     WaitTimeoutError,
     short_repr,
 )
+from gossipchat.cluster.member.peer import REQUESTS
 from gossipchat.cluster.requests.events import Call, selector
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
@@ -53,18 +54,33 @@ async def _request(
 def _key_owner(
     caller: ClusterCaller, request: schema.KeyOwnerRequest
 ) -> schema.KeyOwnerInfo:
-    # A node that has not joined lists only itself, and would claim every key.
+    _require_candidates(caller, request.tags, "the owner is not known")
+    owner = caller.member.requests.owner(request.key.encode(), selector(request.tags))
+    return schema.KeyOwnerInfo(member=owner or "")
+
+
+@HANDLERS.register
+def _candidates(
+    caller: ClusterCaller, request: schema.CandidatesRequest
+) -> schema.CandidatesInfo:
+    names = _require_candidates(caller, request.tags, "the members are not known")
+    return schema.CandidatesInfo(members=tuple(sorted(names)))
+
+
+def _require_candidates(
+    caller: ClusterCaller, tags: dict[str, str], consequence: str
+) -> list[str]:
+    # A node that has not joined lists only itself, and would pass for the cluster.
     if not caller.member.joined.has_fired:
         raise RefusedError(
-            "the owner is not known, because this node has not joined (see"
-            " `gossipchat status`)"
+            f"{consequence}, because this node has not joined (see `gossipchat status`)"
         )
-    owner = caller.member.requests.owner(request.key.encode(), selector(request.tags))
-    if owner is not None:
-        return schema.KeyOwnerInfo(member=owner)
-    if request.tags:
+    candidates = caller.member.peer.machines[REQUESTS].candidates
+    if members := candidates.with_tags(selector(tags)):
+        return [each.name for each in members]
+    if tags:
         raise RefusedError(
-            f"no live member has the tags {short_repr(request.tags)}, or all that do"
-            " are draining (see `gossipchat members`)"
+            f"no live member has the tags {short_repr(tags)}, or all that do are"
+            " draining (see `gossipchat members`)"
         )
     raise RefusedError("this node is leaving, and knows no other live member")

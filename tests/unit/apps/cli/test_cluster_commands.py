@@ -367,6 +367,26 @@ async def test_query_prints_escaped_replies_followed_by_totals(
     assert len(as_json.rows) == 2
 
 
+async def test_query_names_the_members_that_it_asked_in_vain_and_still_succeeds(
+    served: ServedNode,
+) -> None:
+    for name, role in (("bob", "web"), ("cara", "web-2"), ("dan", "db")):
+        served.node.update_member(FakeNode.make_member(name, role=role))
+    dead = replace(FakeNode.make_member("eve", role="web"), status=Status.DEAD)
+    served.node.update_member(dead)
+    served.node.replies = [QueryReply(BOB, None, ack=True)]
+
+    by_tag = await run_on(served, "query", "deploy", "--tag", "role=^web", "--json")
+    by_name = await run_on(served, "query", "deploy", "--node", "eve", "--node", "zed")
+
+    assert (by_tag.status, by_name.status) == (0, 0)
+    assert by_tag.errors.decode().splitlines() == [
+        "gossipchat: acknowledged, but did not respond: bob",
+        "gossipchat: stayed silent: cara",
+    ]
+    assert by_name.errors == b"gossipchat: stayed silent: eve and zed\n"
+
+
 async def test_query_can_be_filtered_by_member_name_and_tag(served: ServedNode) -> None:
     served.node.replies = [QueryReply(BOB, None, ack=True)]
     query = ("query", "uptime", "--timeout", "1", "--tag", "role=^web$")

@@ -244,6 +244,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "query": [{"name": "x"}],
     "request": [{"name": "x"}],
     "key_owner": [{"key": "x"}],
+    "candidates": [{}],
     "keys": [{"operation": "list"}],
     "tags": [{"remove": ["x"]}],
     "kv_get": [{"key": "x"}],
