@@ -92,6 +92,10 @@ class RequestService:
         owner = self._machine.candidates.owner(key, tags)
         return None if owner is None else owner.name
 
+    def candidates(self, tags: Tags) -> list[NodeName]:
+        """Return the names of the live members that have the tags and do not drain."""
+        return sorted(each.name for each in self._machine.candidates.with_tags(tags))
+
     # --- Calling ----------------------------------------------------------------------
 
     def call(self, call: Call) -> Deferred[CallResult]:

@@ -9,7 +9,6 @@ from gossipchat.base.errors import (
     WaitTimeoutError,
     short_repr,
 )
-from gossipchat.cluster.member.peer import REQUESTS
 from gossipchat.cluster.requests.events import Call, selector
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
@@ -64,7 +63,7 @@ def _candidates(
     caller: ClusterCaller, request: schema.CandidatesRequest
 ) -> schema.CandidatesInfo:
     names = _require_candidates(caller, request.tags, "the members are not known")
-    return schema.CandidatesInfo(members=tuple(sorted(names)))
+    return schema.CandidatesInfo(members=tuple(names))
 
 
 def _require_candidates(
@@ -75,9 +74,8 @@ def _require_candidates(
         raise RefusedError(
             f"{consequence}, because this node has not joined (see `gossipchat status`)"
         )
-    candidates = caller.member.peer.machines[REQUESTS].candidates
-    if members := candidates.with_tags(selector(tags)):
-        return [each.name for each in members]
+    if names := caller.member.requests.candidates(selector(tags)):
+        return names
     if tags:
         raise RefusedError(
             f"no live member has the tags {short_repr(tags)}, or all that do are"
