@@ -14,10 +14,14 @@ from gossipchat.library.child.messages import (
     StartMember,
     StopMember,
 )
-from gossipchat.library.child.process import reap_child, start_child
+from gossipchat.library.child.process import heartbeat_pipe, reap_child, start_child
 from gossipchat.library.stages import BaseLifecycle, LifeStage
 
 log = Logger()
+
+MAX_SILENT_SECONDS = 10
+"""Seconds without a heartbeat after which the child is killed. They are counted, and
+not timed, so that a pause of both processes is not blamed on the child."""
 
 
 class ChildLifecycle(BaseLifecycle[OwnIdentity]):
@@ -35,6 +39,7 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
         self.link.handlers[MemberEnded] = self._handle_end
         self._child: Popen[bytes] | None = None
         self._has_ended = False
+        self._silent_seconds = 0
         self._has_only_copy = False
 
     @property
@@ -44,7 +49,9 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
 
     def open_files(self) -> list[int]:
         """Return the descriptors, beside the reactor's, that a fork must drop."""
-        return self.link.descriptors()
+        pipes = [heartbeat_pipe(self._child)] if self._child else []
+        still_open = [pipe.fileno() for pipe in pipes if not pipe.closed]
+        return [*self.link.descriptors(), *still_open]
 
     def drain(self) -> None:
         """Have the other members take over this one's keys, and keep running."""
@@ -54,6 +61,7 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
     async def _start(self) -> None:
         def start(stream: int, direct: int) -> None:
             self._child = start_child(stream, direct)
+            self.reactor.callLater(1, self._check_heartbeat, self._child)
 
         self.link.connect(self.reactor, start, self._handle_exit)
         await self.link.ask_on_reactor(StartMember())
@@ -66,6 +74,17 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
         else:
             self.is_draining |= graceful
             self.link.send(StopMember(graceful))
+
+    def _check_heartbeat(self, child: "Popen[bytes]") -> None:
+        pipe = heartbeat_pipe(child)
+        if pipe.closed:
+            return
+        self._silent_seconds = 0 if pipe.read() else self._silent_seconds + 1
+        if self._silent_seconds < MAX_SILENT_SECONDS:
+            self.reactor.callLater(1, self._check_heartbeat, child)
+        else:
+            child.kill()
+            self.link.disconnect()
 
     def _follow(self, report: StageReport) -> None:
         self.failure_reason = self.failure_reason or report.failure_reason
@@ -90,6 +109,8 @@ class ChildLifecycle(BaseLifecycle[OwnIdentity]):
 
     def _handle_exit(self) -> None:
         ending = reap_child(self._child) if self._child else ""
+        if self._silent_seconds >= MAX_SILENT_SECONDS:
+            ending += f" after it had not responded for {MAX_SILENT_SECONDS} s"
         if self._has_ended:
             self.link.close(self.stopped_error)
         else:

@@ -1,4 +1,4 @@
-"""Start the member's process, and find out why it has ended."""
+"""Start the member's process, notice if it freezes, and find out why it has ended."""
 
 import logging
 import os
@@ -24,11 +24,20 @@ import sys
 sys.path[:] = [{root!a}]
 import gossipchat
 sys.path[:] = {path!a}
+import contextlib, os, threading, time
+def send_heartbeats():
+    with contextlib.suppress(OSError):
+        while os.write(1, b"."):
+            time.sleep(0.5)
+threading.Thread(target=send_heartbeats, daemon=True).start()
 from {package}.entry_point import main
 main()
 """
 """What the child reads from its standard input. ``PYTHONPATH`` would not do: its size
-and characters are limited, and it would run any ``sitecustomize`` on the path."""
+and characters are limited, and it would run any ``sitecustomize`` on the path.
+
+The heartbeats have their own thread, which starts before the imports, so that a child
+that waits for a slow disk does not count as frozen."""
 
 
 def check_can_start_child() -> None:
@@ -62,17 +71,23 @@ def start_child(stream: int, direct: int) -> "subprocess.Popen[bytes]":
             # The package's name tells the readers of a process list what this is.
             [sys.executable, *_interpreter_options(), "-", __package__, *arguments],
             stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
             pass_fds=(stream, direct),
         )
     except OSError as exc:
         raise GossipChatError(f"cannot start the member's process: {exc}") from None
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
+    os.set_blocking(heartbeat_pipe(child).fileno(), False)
     # If the child has ended already, its socket says so.
     with suppress(OSError), cast(IO[bytes], child.stdin) as stdin:
         stdin.write(script.encode())
     return child
+
+
+def heartbeat_pipe(child: "subprocess.Popen[bytes]") -> IO[bytes]:
+    """Return the pipe to which a child keeps writing. Reading it never blocks."""
+    return cast(IO[bytes], child.stdout)
 
 
 def _interpreter_options() -> list[str]:
@@ -112,7 +127,11 @@ def reap_child(child: "subprocess.Popen[bytes]") -> str:
         status = child.wait(EXIT_WAIT)
     except subprocess.TimeoutExpired:
         child.kill()
-        status = child.wait()
+        status = -9
+        # A process that is stuck in the kernel, or held by a debugger, outlasts this.
+        with suppress(subprocess.TimeoutExpired):
+            child.wait(EXIT_WAIT)
+    heartbeat_pipe(child).close()
     if status < 0:
         ending = f"was killed by signal {-status}"
     elif status > 0:
