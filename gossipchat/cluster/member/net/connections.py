@@ -527,6 +527,7 @@ class TcpConnection(Protocol, ClientFactory):
         error_number = getattr(reason.value, "osError", None)
         if error_number is not None:
             self.net.record_send_result(self.address.host, error_number)
+            self.net.trust.shortage.record(error_number)
         refused = bool(reason.check(error.ConnectionRefusedError))
         if refused:
             message = f"{self.address} refused the connection: nothing is listening"

@@ -26,6 +26,7 @@ from gossipchat.base.errors import (
     UnreachableError,
     UsageError,
 )
+from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import Address
 from gossipchat.cluster.member.net.addresses import (
     canonical_address,
@@ -38,6 +39,7 @@ from gossipchat.cluster.member.net.connections import (
     NetContext,
     TcpConnection,
 )
+from gossipchat.cluster.member.net.descriptors import RefusingListener
 from gossipchat.cluster.member.net.firewall import FIREWALL
 from gossipchat.cluster.member.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.cluster.member.net.links.manager import LinkManager
@@ -63,6 +65,10 @@ vanished. The operating system may impose a lower limit (``somaxconn``)."""
 MAX_ACCEPTS_PER_TURN = 4
 """Maximum number of connections accepted per reactor turn. Each takes about 0.2 ms, and
 a TLS handshake takes another millisecond in the next turn."""
+
+SHORTAGE_PAUSE = 0.01
+"""Seconds for which the port accepts nothing after it has run out of descriptors. A
+connection that cannot even be refused would otherwise keep the reactor spinning."""
 
 MAX_BIND_RETRIES = 32
 """Number of retries when binding to port 0. The port that the kernel chooses for TCP
@@ -230,7 +236,7 @@ class Transport(NetContext, ServerFactory):
         return "Cluster transport"
 
     def _bind(self, address: Address) -> Address:
-        tcp_port: Any = ThrottledTcpPort(
+        tcp_port: Any = _ClusterPort(
             address.port,
             self,
             backlog=BACKLOG,
@@ -469,6 +475,24 @@ class ThrottledTcpPort(ResetTolerantPort):
         listener = super().createInternetSocket()
         _enable_dual_stack(listener)
         return listener
+
+
+class _ClusterPort(ThrottledTcpPort):
+    factory: Transport
+
+    def createInternetSocket(self) -> socket.socket:  # noqa: N802
+        listener = super().createInternetSocket()
+        # Windows has no limit on descriptors, and needs another class of listener.
+        return listener if IS_WINDOWS else RefusingListener(listener, self._pause)
+
+    def _pause(self, error_number: int) -> None:
+        self.factory.trust.shortage.record(error_number)
+        self.factory.reactor.removeReader(self)
+        self.factory.call_later(SHORTAGE_PAUSE, self._resume)
+
+    def _resume(self) -> None:
+        if not self.factory.is_stopped:
+            self.factory.reactor.addReader(self)
 
 
 def listen_error(address: Address, exc: OSError) -> UsageError:
