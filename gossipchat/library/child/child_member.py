@@ -58,7 +58,7 @@ class ChildMember:
         options.parse()  # An invalid argument is the constructor's error.
         self.lifecycle = ChildLifecycle()
         self._link = link = self.lifecycle.link
-        self.view = ProgramView(self.lifecycle)
+        self.view = link.view = ProgramView(self.lifecycle)
         self.events: Watchers[UserEvent] = Watchers()
         self.tasks = ChildTasks(link, self._tell, when_responsive)
         self.keys = _ChildKeys(link)
@@ -124,8 +124,9 @@ class ChildMember:
             try:
                 value = get_answer().result()
             except GossipChatError as error:
-                value = error
-            token(CallResult(token, value))
+                value = error.with_traceback(None)
+            # A traceback or a token would form a cycle, which keeps the payloads.
+            token(CallResult(None, value))
 
         def finish_unless_canceled() -> None:
             if future := self._calls.pop(token, None):

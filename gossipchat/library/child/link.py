@@ -12,7 +12,10 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import WaitTimeoutError
+from gossipchat.cluster.requests.messages import MAX_INLINE_BYTES
+from gossipchat.library.child.large_calls import LargeCalls
 from gossipchat.library.child.messages import (
+    MAX_COPIED_BYTES,
     Answer,
     Ask,
     AwaitReports,
@@ -35,6 +38,7 @@ from gossipchat.library.child.sockets import (
     PrivateStream,
     try_datagram,
 )
+from gossipchat.library.keys.member_view import ProgramView
 from gossipchat.library.threads.futures import (
     INTERRUPT_CHECK_INTERVAL,
     LockFreeFuture,
@@ -56,14 +60,18 @@ class ChildLink:
 
     Any thread or signal handler may call ``send``, ``ask`` and ``wait``, which never
     wait for a lock, for the reasons given in ``LockFreeFuture``. Whatever is sent
-    before the child exists is queued.
+    before the child exists is queued. The link is also the stream's producer, which
+    Twisted pauses while the child lags.
 
     Args:
         stopped_error: Returns the error for a question after ``close``.
 
     Attributes:
         handlers: The function for each type of message. They run on the reactor.
+        view: The program's member list, which must be set before ``connect``.
     """
+
+    view: ProgramView
 
     def __init__(self, stopped_error: Callable[[], Exception]) -> None:
         self.handlers: dict[type, Callable[[Any], object]] = {Answer: self._finish}
@@ -72,7 +80,10 @@ class ChildLink:
         self._unanswered: dict[int, LockFreeFuture[Answer]] = {}
         self._time_limits: dict[int, tuple[float, float]] = {}
         """When each question with a timeout was asked, and that timeout."""
-        self._outbox: deque[bytes] = deque()
+        self._outbox: deque[bytes | ToChild] = deque()
+        """A message that is not small waits unencoded, and so shares its payload."""
+        self._large_calls: LargeCalls | None = None
+        self._is_paused = False
         self._written = 0
         self._is_flush_due = False
         self._is_closed = False
@@ -94,8 +105,10 @@ class ChildLink:
             start_child(child_end.fileno(), direct.child_end.fileno())
             self._stream = PrivateStream(self._receive, on_closed)
             self._stream.adopt(reactor, own_end)
+        self._stream.transport.registerProducer(self, True)
         self._direct = direct
         self._reactor = reactor
+        self._large_calls = LargeCalls(reactor, self.view, self._flush)
         self._flush()
 
     def enforce_timeouts(self) -> None:
@@ -139,6 +152,8 @@ class ChildLink:
         self._is_closed = True
         self._direct = None
         self._outbox.clear()
+        if self._large_calls is not None:
+            self._large_calls.fail_waiting(self._stopped_error)
         for future in self._unanswered.copy().values():
             future.set_exception(unanswered_error())
 
@@ -172,7 +187,7 @@ class ChildLink:
         is_next = not (is_in_burst or self._outbox)
         if is_next and direct is not None and direct.send(self._written, data):
             return
-        self._outbox.append(data)
+        self._outbox.append(data if len(data) <= MAX_COPIED_BYTES else message)
         # A signal handler may have interrupted the call that was about to wake it.
         if self._reactor is not None and not (is_in_burst and self._is_flush_due):
             self._is_flush_due = True
@@ -222,7 +237,11 @@ class ChildLink:
             return number
         if isinstance(question, WriteBroadcasts):
             question = self._send_first_payloads(number, question)
-        self.send(Ask(number, question, is_direct), is_in_burst=is_in_burst)
+        ask = Ask(number, question, is_direct)
+        if self._large_calls is not None and _must_take_turns(question):
+            self._reactor.callFromThread(self._large_calls.add, ask, question, future)
+        else:
+            self.send(ask, is_in_burst=is_in_burst)
         return number
 
     def _send_first_payloads(
@@ -244,15 +263,38 @@ class ChildLink:
 
     # --- The stream -------------------------------------------------------------------
 
+    def pauseProducing(self) -> None:
+        """Stop copying messages into the stream's buffer."""
+        self._is_paused = True
+
+    def resumeProducing(self) -> None:
+        """Write the next messages, because the stream's buffer is empty."""
+        self._is_paused = False
+        self._flush()
+
+    def stopProducing(self) -> None:
+        """Do nothing, because ``close`` follows."""
+
     def _flush(self) -> None:
         # Clear the flag first, or a message that follows the loop would be missed.
         self._is_flush_due = False
-        while self._outbox and not self._is_closed:
+        if not self._is_paused:
+            self._send_large_call()
+        while self._outbox and not (self._is_closed or self._is_paused):
             # A message stays in the outbox until it is counted, or a datagram could
             # overtake it.
-            self._stream.send(self._outbox[0])
+            item = self._outbox[0]
+            self._stream.send(item if isinstance(item, bytes) else encode_message(item))
             self._written += 1
             self._outbox.popleft()
+
+    def _send_large_call(self) -> None:
+        """Send one at most, so that others can pass. That schedules another flush."""
+        if self._large_calls is not None and (taken := self._large_calls.take()):
+            ask, future = taken
+            self.send(ask, is_in_burst=True)
+            if future.cancelled():  # Another thread's cancellation may have come first.
+                self.send(StopWaiting(ask.number))
 
     def _receive(self, messages: list[bytes]) -> None:
         for message in map(_decoder.decode, messages):
@@ -262,6 +304,14 @@ class ChildLink:
         future = self._unanswered.get(answer.number)
         if future is not None:
             future.set_result(answer)
+
+
+def _must_take_turns(question: Question) -> bool:
+    if not isinstance(question, SendCall):
+        return False
+    # The requests of the waiting handlers may be what fills the queue.
+    is_recursive = question.call.name in question.call.callers
+    return len(question.call.payload) > MAX_INLINE_BYTES and not is_recursive
 
 
 def _timeout_of(question: Question) -> float | None:

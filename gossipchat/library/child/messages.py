@@ -7,6 +7,7 @@ Both ends run the same release, so the format can change freely.
 from __future__ import annotations
 
 import sys
+import time
 from typing import Any, Generic, TypeVar
 
 import msgpack
@@ -26,6 +27,9 @@ from gossipchat.library.options import MemberOptions
 from gossipchat.library.stages import LifeStage
 
 T = TypeVar("T")
+
+MAX_COPIED_BYTES = 2048
+"""Size up to which a copy of a payload costs no more than the rest of its call."""
 
 
 class _Message(Struct, tag=True, array_like=True):
@@ -103,6 +107,15 @@ class SendCall(_Message):
     """Send a request."""
 
     call: Call
+    asked_at: float = msgspec.field(default_factory=time.monotonic)
+    """When the call's timeout began, on a clock that both processes share."""
+
+    def expired_error(self) -> errors.WaitTimeoutError:
+        """Return the error for a call whose time is up before the member gets it."""
+        return errors.WaitTimeoutError(
+            f"request {self.call.name!r} got no reply within {self.call.timeout:g} s;"
+            " it was not run, and was waiting for its turn"
+        )
 
 
 class WriteBroadcasts(_Message):

@@ -5,6 +5,8 @@ The program may read nothing for hours. Its copies of the tables then cost only 
 names of what has changed, and other news is buffered up to a limit.
 """
 
+import select
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +17,7 @@ from gossipchat.cluster.handover.events import KeysGranted, News, ViewCurrent
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.member.async_utils import CoalescedCall
 from gossipchat.cluster.membership.events import Member
+from gossipchat.cluster.requests.messages import MAX_INLINE_BYTES
 from gossipchat.library.child import messages
 from gossipchat.library.child.messages import ToProgram, encode_message
 from gossipchat.library.child.sockets import PrivateStream, exit_on_error
@@ -33,6 +36,11 @@ _NEWS = (
 
 CONFIRMATION_CHECK_INTERVAL = 0.05
 """Seconds between checks whether a neighbor has stored the member's writes."""
+
+MAX_WRITE_WAIT = 0.05
+"""Seconds for which a turn waits for the program to read large replies. Otherwise, the
+member would read them from the network faster than it passes them on. The wait is too
+short to delay a probe's answer much, in case the program hangs."""
 
 
 class Reporter:
@@ -211,6 +219,15 @@ class Reporter:
             self._write_rows(self._table)
         for message in queue:
             self._write(message, is_news=isinstance(message, _NEWS))
+        if self._is_paused and any(map(_is_large_reply, queue)):
+            self._wait_for_program()
+
+    def _wait_for_program(self) -> None:
+        transport = self._stream.transport
+        deadline = time.monotonic() + MAX_WRITE_WAIT
+        while self._is_paused and (remaining := deadline - time.monotonic()) > 0:
+            select.select([], [transport], [], remaining)
+            transport.doWrite()
 
     def _write_rows(self, table: Table) -> None:
         if not (self._changed_keys or self._have_runs_changed):
@@ -229,6 +246,11 @@ class Reporter:
         if is_news and self._is_paused:
             self._unread_bytes += len(data)
         self._stream.send(data)
+
+
+def _is_large_reply(message: ToProgram) -> bool:
+    value = message.value if isinstance(message, messages.Answer) else None
+    return isinstance(value, bytes) and len(value) > MAX_INLINE_BYTES
 
 
 def _copy(tags: Mapping[str, str] | None) -> dict[str, str] | None:

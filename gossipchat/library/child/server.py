@@ -2,6 +2,7 @@
 
 import os
 import socket
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -9,14 +10,20 @@ from functools import partial
 from threading import get_ident
 from typing import Any, NamedTuple
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.interfaces import IReadDescriptor
 from twisted.logger import Logger, LogLevel, globalLogBeginner
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from gossipchat.base.errors import GossipChatError, PartialBroadcastError
-from gossipchat.cluster.member.async_utils import Unsubscribe
+from gossipchat.base.errors import (
+    GossipChatError,
+    PartialBroadcastError,
+    WaitTimeoutError,
+)
+from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe
+from gossipchat.cluster.requests.events import CallResult
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.child import messages
 from gossipchat.library.child.messages import Answer, Ask, ErrorRecord, ToChild
@@ -31,11 +38,19 @@ from gossipchat.library.child.sockets import (
 )
 from gossipchat.library.local_member import LocalMember
 from gossipchat.library.operations import require_log
+from gossipchat.library.public_errors import public_error
 from gossipchat.library.store_operations import LoadedStore
 from gossipchat.library.threads.futures import LockFreeFuture
 from gossipchat.library.threads.private_reactor import PrivateReactor
 
 log = Logger()
+
+NEGLIGIBLE_WAIT = 0.01
+"""Seconds that a request may take to get here without using up its timeout."""
+
+RECENT_PAYLOADS = 4
+"""Number of recent payloads with which an equal one shares its memory. They are
+forgotten within a second."""
 
 
 def serve_program(stream: socket.socket, direct: socket.socket, level: str) -> None:
@@ -144,6 +159,8 @@ class _Server:
         self._unanswered: dict[int, Deferred[Any]] = {}
         self._cursors: dict[int, _Cursor] = {}
         self._first_payloads: dict[int, list[bytes]] = {}
+        self._recent_payloads: deque[bytes] = deque(maxlen=RECENT_PAYLOADS)
+        self._forgetting = CoalescedCall(reactor, self._recent_payloads.clear)
         self._handlers: dict[type, Callable[[Any], object]] = {
             Ask: self._ask,
             messages.FirstPayloads: self._collect,
@@ -154,7 +171,7 @@ class _Server:
             messages.CloseCursor: lambda each: self._cursors.pop(each.cursor).close(),
             messages.SubscriptionEnded: self._report_subscription,
             messages.TakeTask: self._offers.handle_take,
-            messages.EndTask: self._offers.handle_end,
+            messages.EndTask: self._end_task,
             messages.KeyCommand: lambda each: self._member.keys.send(each.command),
             messages.ProgramPong: self._offers.handle_pong,
         }
@@ -185,7 +202,23 @@ class _Server:
             self._cursors[message.cursor].read()
 
     def _collect(self, part: messages.FirstPayloads) -> None:
-        self._first_payloads.setdefault(part.number, []).extend(part.payloads)
+        payloads = self._first_payloads.setdefault(part.number, [])
+        payloads.extend(map(self._share, part.payloads))
+
+    def _end_task(self, end: messages.EndTask) -> None:
+        end.data = end.data and self._share(end.data)
+        self._offers.handle_end(end)
+
+    def _share(self, payload: bytes) -> bytes:
+        """Return one copy of a payload that the program sends again and again."""
+        if len(payload) <= messages.MAX_COPIED_BYTES:
+            return payload
+        for recent in self._recent_payloads:
+            if recent == payload:
+                return recent
+        self._recent_payloads.append(payload)
+        self._forgetting.schedule(1)
+        return payload
 
     def _report_subscription(self, ended: messages.SubscriptionEnded) -> None:
         self._member.report_ended_subscription(ended.error.to_error())
@@ -211,8 +244,8 @@ class _Server:
     def _carry_out(self, question: messages.Question) -> Any:
         member = self._member
         match question:
-            case messages.SendCall(call):
-                return member.send_call(call)
+            case messages.SendCall():
+                return self._send_call(question)
             case messages.Invoke(is_for_store, method, args, kwargs):
                 target = self._store.operations if is_for_store else member.operations
                 return getattr(target, method)(*args, **kwargs)
@@ -226,6 +259,31 @@ class _Server:
             case messages.SetHandler(name, concurrency):
                 member.tasks.set_concurrency(name, concurrency)
         return None
+
+    def _send_call(self, question: messages.SendCall) -> Deferred[bytes]:
+        """Send a request. A raised error's traceback would keep the payload alive."""
+        call = question.call
+        if (payload := self._share(call.payload)) is not call.payload:
+            question.call = call = replace(call, payload=payload)
+        waited = time.monotonic() - question.asked_at
+        if waited >= NEGLIGIBLE_WAIT:
+            if waited >= call.timeout:
+                return fail(question.expired_error())
+            call = replace(call, timeout=call.timeout - waited)
+        if not self._lifecycle.has_joined:
+            return self._member.send_call(call)
+
+        def unwrap(result: CallResult) -> bytes | Failure:
+            if isinstance(result.value, bytes):
+                return result.value
+            error = result.value
+            if isinstance(error, WaitTimeoutError):
+                # The member knows only the part of the timeout that was left.
+                whole = f"within {question.call.timeout:g} s"
+                error.args = (str(error).replace(f"within {call.timeout:g} s", whole),)
+            return Failure(public_error(error))
+
+        return self._lifecycle.running().requests.call(call).addCallback(unwrap)
 
     def _follow_store(self, store: LoadedStore) -> None:
         self._store = store
