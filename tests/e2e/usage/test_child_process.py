@@ -122,6 +122,22 @@ with cluster:
         print(cluster.set_tags({"done": "yes"})["done"])
 """
 
+STARTS = """
+print("ready")
+try:
+    cluster.start()
+except Exception as error:
+    print(error)
+"""
+
+ENDS = """
+leave_on_sigterm()
+cluster.start().joined()
+print("ready")
+eval(input())
+print(cluster.gone())
+"""
+
 Start = Callable[..., Process]
 
 
@@ -291,6 +307,51 @@ def test_calls_with_a_timeout_end_although_the_child_is_frozen() -> None:
 
         unlimited.result(TIMEOUT)
         assert cluster.request("echo", b"back", timeout=TIMEOUT) == b"back"
+
+
+def test_only_a_child_that_is_frozen_while_its_program_runs_is_killed(
+    tmp_path: Path,
+) -> None:
+    """The cases run at the same time, because each takes ten seconds."""
+
+    def start_alone(source: str) -> Process:
+        source = f"{PRELUDE}\ncluster = Cluster(process=True)\n{source}"
+        return stack.enter_context(run_program(source, "127.0.0.1:1"))
+
+    def freeze_child(program: Process, then: str) -> int:
+        wait_for(lambda: member_processes_of(program.pid))
+        (child,) = member_processes_of(program.pid)
+        os.kill(child, signal.SIGSTOP)
+        print(then, file=program.stdin, flush=True)
+        return child
+
+    # Only the child imports this module, which waits like a disk that hangs.
+    os.mkfifo(tmp_path / "disk")
+    (tmp_path / "msgpack.py").write_text(f"open({str(tmp_path / 'disk')!r})")
+    slow_start = f"sys.path.insert(0, {str(tmp_path)!r})\n{STARTS}"
+    with ExitStack() as stack:
+        programs = [*map(start_alone, [slow_start] * 2 + [ENDS] * 5)]
+        assert {read_line(program) for program in programs} == {"ready"}
+        loading, starting, hung, paused, leaving, aborting, terminated = programs
+        print("hang() or cluster.leave()", file=hung.stdin, flush=True)
+        assert read_line(hung) == "hanging"
+        os.killpg(paused.pid, signal.SIGSTOP)
+        freeze_child(starting, then="")
+        freeze_child(leaving, then="cluster.leave()")
+        freeze_child(aborting, then="cluster.abort()")
+        frozen_child = freeze_child(terminated, then="os.kill(os.getpid(), 15)")
+
+        for program in (leaving, aborting, starting):
+            assert "had not responded for 10 s" in read_line(program)
+        assert terminated.wait(TIMEOUT) == 128 + signal.SIGTERM
+        assert not is_member_process(frozen_child)
+
+        resume(hung)
+        assert read_line(hung) == "None"
+        os.killpg(paused.pid, signal.SIGCONT)
+        print("cluster.leave()", file=paused.stdin, flush=True)
+        assert read_line(paused) == "None"
+        assert member_processes_of(loading.pid)
 
 
 def test_killed_child_fails_every_call_with_the_reason(
