@@ -492,6 +492,7 @@ class RunningMember:
         self.requests = RequestService(self.peer, self.driver, self.transport)
         self.memory_sources.append(self.requests.buffer_usage)
         self.warnings.add_source(self.requests.problems)
+        self.warnings.add_source(self.transport.shortage.problems)
         self.resources.on_close(self.requests.close)
         if team is not None:
             team.connect(self.driver, self.transport)

@@ -404,6 +404,8 @@ class Calling:
             text += f"; it was not run, and was waiting for {pending.attempts[-1].name}"
         elif pending in self._turned_back:
             text += f"; it was not run, because {pending.problem}"
+        else:
+            text += "; it was not run"
         self._finish(pending, "timeout", WaitTimeoutError(text))
 
     def _finish(

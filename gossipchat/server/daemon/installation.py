@@ -26,8 +26,10 @@ class Installation:
             modified_ns = self._file.stat().st_mtime_ns
             # Some package managers give every file the same time.
             version = self._read_version()
-        except OSError:
+        except (FileNotFoundError, NotADirectoryError):
             change = f"its files in {self._file.parent} are gone"
+        except OSError:  # For example, the process is out of file descriptors.
+            return []
         else:
             if version != self._version:
                 change = f"{version} is now installed"

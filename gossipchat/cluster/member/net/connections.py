@@ -46,6 +46,7 @@ from gossipchat.cluster.member.net.addresses import (
     source_address_for,
 )
 from gossipchat.cluster.member.net.config import NetConfig
+from gossipchat.cluster.member.net.descriptors import DescriptorShortage
 from gossipchat.cluster.member.net.firewall import FIREWALL
 from gossipchat.cluster.member.net.proxy import (
     ConnectionRace,
@@ -166,6 +167,7 @@ class NetContext:
         """The address that the transport listens on, once it has started."""
         has_key = self.keyring is not None
         self.trust = Trust(self.reactor.seconds, trusts_everyone=has_key)
+        self.shortage = DescriptorShortage(self.reactor.seconds)
         self.counters: Counter[str] = Counter()
         self.timers: WeakSet[IDelayedCall] = WeakSet()
         self.connections: dict[TcpConnection, None] = {}
@@ -527,7 +529,7 @@ class TcpConnection(Protocol, ClientFactory):
         error_number = getattr(reason.value, "osError", None)
         if error_number is not None:
             self.net.record_send_result(self.address.host, error_number)
-            self.net.trust.shortage.record(error_number)
+            self.net.shortage.record(error_number)
         refused = bool(reason.check(error.ConnectionRefusedError))
         if refused:
             message = f"{self.address} refused the connection: nothing is listening"

@@ -486,7 +486,7 @@ class _ClusterPort(ThrottledTcpPort):
         return listener if IS_WINDOWS else RefusingListener(listener, self._pause)
 
     def _pause(self, error_number: int) -> None:
-        self.factory.trust.shortage.record(error_number)
+        self.factory.shortage.record(error_number)
         self.factory.reactor.removeReader(self)
         self.factory.call_later(SHORTAGE_PAUSE, self._resume)
 

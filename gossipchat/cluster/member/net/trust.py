@@ -30,7 +30,6 @@ from gossipchat.cluster.member.net.addresses import (
     canonical_ip,
     own_hosts,
 )
-from gossipchat.cluster.member.net.descriptors import DescriptorShortage
 from gossipchat.cluster.member.net.homes import Homes
 from gossipchat.cluster.member.net.local_users import LocalUsers
 from gossipchat.cluster.wire.memberlist import NodeState
@@ -133,7 +132,6 @@ class Trust:
         cluster: It must be set along with ``homes`` or ``users``.
         homes: Where the node admits unknown hosts, or None for everywhere.
         users: The users of this host that the node admits, or None for all of them.
-        shortage: Why the node turns away even the peers that it trusts, if it does.
     """
 
     cluster: Acquaintances
@@ -148,7 +146,6 @@ class Trust:
         self.trusts_everyone = trusts_everyone
         self.homes: Homes | None = None
         self.users: LocalUsers | None = None
-        self.shortage = DescriptorShortage(now)
         self._now = now
         self._list_own_hosts = list_own_hosts
         self._own_hosts: frozenset[str] = frozenset()
@@ -289,7 +286,6 @@ class Trust:
 
     def problems(self) -> Iterator[Problem]:
         """Name the hosts and users that have recently been ignored, with the reason."""
-        yield from self.shortage.problems()
         now = self._now()
         ignored: dict[TrustRefusal, list[str]] = {}
         for (refusal, peer), ignored_at in self._ignored.items():

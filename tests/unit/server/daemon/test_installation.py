@@ -32,3 +32,19 @@ def test_upgrade_reinstallation_or_removal_asks_for_a_restart(
 
     (problem,) = installation.warnings()
     assert reported in problem.detail
+
+
+def test_lack_of_file_descriptors_is_not_taken_for_a_removal(tmp_path: Path) -> None:
+    resource = pytest.importorskip("resource")
+    file = tmp_path / "VERSION"
+    file.write_text("1.0\n", "ascii")
+    installation = Installation(file)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        warnings = installation.warnings()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+    assert warnings == []
