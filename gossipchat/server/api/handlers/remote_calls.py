@@ -9,6 +9,7 @@ from gossipchat.base.errors import (
     WaitTimeoutError,
     short_repr,
 )
+from gossipchat.base.types import NodeName
 from gossipchat.cluster.requests.events import Call, selector
 from gossipchat.server.api.cluster_caller import ClusterCaller
 from gossipchat.server.api.dispatch import Handlers
@@ -68,7 +69,7 @@ def _candidates(
 
 def _require_candidates(
     caller: ClusterCaller, tags: dict[str, str], consequence: str
-) -> list[str]:
+) -> list[NodeName]:
     # A node that has not joined lists only itself, and would pass for the cluster.
     if not caller.member.joined.has_fired:
         raise RefusedError(
