@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import secrets
 import socket
+from pathlib import Path
 from random import Random
 
 from gossipchat.base.system.wall_clock import wall_ms
@@ -19,7 +20,9 @@ from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.core.members import LocalNode
 from gossipchat.cluster.membership.machine import Membership
 from gossipchat.cluster.requests.machine import Requests
+from gossipchat.cluster.routing.directory import site_of
 from gossipchat.cluster.routing.machine import Routing
+from gossipchat.cluster.routing.state import ThisHost
 from gossipchat.cluster.routing.transfers import TransferRoutes
 from gossipchat.cluster.transfers.machine import Transfers
 from gossipchat.cluster.wire.serf import encode_tags
@@ -54,6 +57,11 @@ def make_peer(
         counters=stored.counters,
         has_log=storage.has_log,
         roster=roster,
+        host=ThisHost(
+            site=site_of(_host_id()),
+            has_address=transport.trust.is_own,
+            is_loopback_only=transport.bound.is_loopback and address.is_loopback,
+        ),
     )
     local_node = _make_local_node(settings, transport, routing, stored)
     membership = Membership(
@@ -114,6 +122,15 @@ def _make_local_node(
         started_ms=wall_ms(),
         replay_events=settings.replay,
     )
+
+
+def _host_id() -> str:
+    """Return a string that only the processes with the same loopback share."""
+    try:
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii")
+        return f"{boot_id} {Path('/proc/self/ns/net').readlink()}"
+    except OSError:  # Only Linux has these, and several loopbacks for one host name.
+        return socket.gethostname()
 
 
 def key_suffix(key: AuthorKey) -> str:

@@ -368,8 +368,20 @@ class Health:
         ]
 
     def _reachability_problems(self) -> Iterator[Problem]:
-        if self._peer.routing.is_relayed:
-            if not self._peer.routing.relay_names():
+        routing = self._peer.routing
+        if routing.is_confined and not routing.relay_names():
+            is_library = self._member.settings.is_library
+            option = (
+                'listen="0.0.0.0:0" and keyring=' if is_library else "--listen 0.0.0.0"
+            )
+            yield warnings.NO_RELAY.problem(
+                "this member listens only on loopback and has no relay, so members on"
+                f" other hosts cannot reach it; restart it with {option}",
+                # A relay that has only just gone is usually replaced at once.
+                delay=None if routing.is_relayed else 0,
+            )
+        elif routing.is_relayed:
+            if not routing.relay_names():
                 yield warnings.NO_RELAY.problem(NO_RELAY_WARNING)
         elif not self._inbound.is_reachable:
             # Silence usually means that the others have just gone, or that a laptop has

@@ -10,14 +10,13 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.types import Address, NodeName, split_host_port
-from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.cluster.effects import WarningCleared, WarningRaised
 from gossipchat.cluster.member.admission import Admission
 from gossipchat.cluster.member.async_utils import Signal, deferred
 from gossipchat.cluster.member.config.settings import MemberSettings, is_loopback
 from gossipchat.cluster.member.driver import Driver
 from gossipchat.cluster.member.local_address import LocalAddress
-from gossipchat.cluster.member.net.addresses import is_local_address, resolve
+from gossipchat.cluster.member.net.addresses import resolve
 from gossipchat.cluster.member.net.connections import (
     NO_ANSWER_PHRASES,
     TIMEOUT_PHRASES,
@@ -47,11 +46,6 @@ MEMBER_LIST_POLL_INTERVAL = 0.02
 FOUNDING_DELAY = 10.0
 """Seconds after which a seed that cannot reach the other seeds starts the cluster.
 Seeds that are started together find each other sooner."""
-
-LOOPBACK_WARNING = (
-    "this member listens only on loopback, so members on other hosts cannot reach it;"
-    " restart it with 0.0.0.0 as its listen address"
-)
 
 
 class Joining:
@@ -270,7 +264,6 @@ class Joining:
         ]
         for address in addresses:
             self.seeds.member_seen(address)
-            self._warn_if_unreachable_from(address)
         if addresses:
             self.check_joined()
 
@@ -375,19 +368,6 @@ class Joining:
             is_refused = any(map(self.seeds.is_seed, self._rejected_by))
             if self.seeds.includes_own_address and not is_refused:
                 self._joined.fire(None)
-
-    def _warn_if_unreachable_from(self, member: Address) -> None:
-        """Warn if this node advertises loopback to a member on another host."""
-        if not self._advertised.address.is_loopback or self._peer.routing.is_relayed:
-            return
-        if not is_loopback(self._local.bound.host):
-            return  # The address is a guess that will change, or was chosen on purpose.
-        if member.is_relayed or member.is_loopback or is_local_address(member.host):
-            return
-        name = self._peer.membership.name
-        self._on_warning(
-            WarningRaised(member=name, message=LOOPBACK_WARNING, kind=NETWORK_SETUP)
-        )
 
     def _has_live_member_at(self, address: Address) -> bool:
         if self._peer.membership.has_live_member_at(address):

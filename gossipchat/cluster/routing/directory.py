@@ -48,7 +48,8 @@ class RouteTag(Struct, frozen=True):
     lan: Address | None = None
     site: int = UNKNOWN_SITE
     """A hash of the member's public IP address. Many homes use the same private
-    addresses, but members with the same site are behind the same router."""
+    addresses, but members with the same site are behind the same router. If ``lan`` is
+    a loopback address, the site identifies the member's host instead."""
 
     def encode(self) -> str:
         """Return the value of the tag."""

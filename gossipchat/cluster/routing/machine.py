@@ -5,7 +5,8 @@ Network effects pass through it on their way out, and network events on their wa
 This module dispatches them to the parts of the package:
 
 - ``reachability`` decides whether this node needs relays.
-- ``relays`` chooses them and keeps their links open.
+- ``loopback`` notices that the cluster has members on other hosts.
+- ``relays`` chooses relays and keeps their links open.
 - ``paths`` sends, forwards and receives packets.
 - ``streams`` substitutes for the TCP connections that NAT prevents.
 - ``relay_congestion`` keeps failure detection from overloading a slow relay.
@@ -39,6 +40,7 @@ from gossipchat.cluster.routing import (
     departed,
     events,
     identities,
+    loopback,
     paths,
     reachability,
     relay_congestion,
@@ -62,6 +64,7 @@ from gossipchat.cluster.routing.state import (
     ReachabilityTest,
     RoutingState,
     RoutingTimer,
+    ThisHost,
 )
 from gossipchat.cluster.wire import frames
 from gossipchat.cluster.wire.datagrams import DatagramMessage, SendIndirectly
@@ -85,6 +88,7 @@ class Routing:
         counters: The values that ``PersistCounter`` stored before the last restart.
         has_log: Whether this node stores chat messages.
         roster: The team's roster, or None outside a team.
+        host: Tells this node's host from the others.
     """
 
     def __init__(
@@ -97,8 +101,11 @@ class Routing:
         *,
         has_log: bool = True,
         roster: DeviceRoster | None = None,
+        host: ThisHost | None = None,
     ) -> None:
+        host = host or ThisHost()
         was_relayed = bool(counters.get(reachability.RELAYED_COUNTER))
+        was_relayed &= not host.is_loopback_only
         is_auto = setting is Reachable.AUTO
         self.state = RoutingState(
             key=key,
@@ -108,6 +115,7 @@ class Routing:
             has_log=has_log,
             is_relayed=was_relayed if is_auto else setting is Reachable.NO,
             site=counters.get(reachability.SITE_COUNTER, UNKNOWN_SITE),
+            host=host,
             devices=None if roster is None else roster.devices,
             servers=() if roster is None else roster.servers,
             hosts={} if roster is None else roster.hosts,
@@ -143,6 +151,11 @@ class Routing:
     def route_tag(self) -> str:
         """The value of this node's ``gc-route`` tag, or "" if it needs none."""
         return self.state.route_tag
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether this node listens only on loopback, in a cluster that spans hosts."""
+        return self.state.host.is_loopback_only and bool(self.state.remote_members)
 
     def relay_names(self) -> tuple[NodeName, ...]:
         """Return the names of the live relays to which this node has a link."""
@@ -209,6 +222,19 @@ class Routing:
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """Process one event, or one outgoing effect of another state machine."""
+        effects = self._dispatch(event, now)
+        ambiguous = self.state.ambiguous_addresses
+        if not ambiguous:
+            return effects
+        return [
+            effect
+            for effect in effects
+            if not (
+                isinstance(effect, membership.SendPacket) and effect.to in ambiguous
+            )
+        ]
+
+    def _dispatch(self, event: Event, now: float) -> list[Effect]:
         if isinstance(event, events.Outgoing):
             return self._handle_outgoing(event, now)
         if isinstance(event, events.LinkEvent):
@@ -270,9 +296,13 @@ class Routing:
         if self.is_quiet:
             reason = "this node is still testing whether other members can reach it"
             return [PassUp(membership.StreamFailed(request.stream, reason))]
+        message = request.message
+        is_join = isinstance(message, PushPull) and message.join
+        if request.to in state.ambiguous_addresses and not is_join:
+            reason = f"{request.to} may be the loopback address of another host"
+            return [PassUp(membership.StreamFailed(request.stream, reason))]
         if state.is_relayed or request.to.is_relayed:
             return streams.open_stream(state, request, now)
-        message = request.message
         if isinstance(message, PushPull) and not state.members.key_at(request.to):
             return [replace(request, message=serf.filter_push_pull(message))]
         return [request]
@@ -290,7 +320,8 @@ class Routing:
 
     def _dial(self, dial: replication.Dial, now: float) -> list[Effect]:
         state = self.state
-        if not dial.address.is_relayed and dial.peer not in state.seed_addresses:
+        is_plain = not (dial.address.is_relayed or dial.peer in state.seed_addresses)
+        if is_plain and dial.address not in state.ambiguous_addresses:
             return [dial]
         address = relays.address_to_dial(state, dial.peer, now)
         if address is not None:
@@ -300,6 +331,8 @@ class Routing:
 
     def _handle_incoming(self, event: events.Incoming, now: float) -> list[Effect]:
         state = self.state
+        if isinstance(event, membership.PacketReceived):
+            state.ambiguous_addresses.discard(event.source)
         match event:
             case membership.PacketReceived() if state.is_relayed:
                 # The members on our LAN accept our move to a relayed address only once
@@ -465,7 +498,10 @@ class Routing:
                 del state.seed_addresses[node.key]
         state.members.update(report)
 
-        effects = relays.schedule_review(state, now) if updates or report.nodes else []
+        effects = loopback.track_hosts(state, report)
+        effects += reachability.follow_cluster_to_other_hosts(state, now)
+        if updates or report.nodes:
+            effects += relays.schedule_review(state, now)
         if any(change.member.is_live for change in updates):
             state.has_made_contact = True
         if any(map(_is_death, updates)) and not state.members.has_live_member():

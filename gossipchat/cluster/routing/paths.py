@@ -175,7 +175,7 @@ def describe(state: RoutingState, member: KnownNode, now: float) -> Route:
     via = state.members.names_of(choose_hops(state, member.key, now))
     # Unless both nodes have the same public address, a similar private address may be
     # on another LAN, so it is used only if there is no relay.
-    is_same_site = member.route.site == state.site != UNKNOWN_SITE
+    is_same_site = member.route.site in {state.site, state.host.site} - {UNKNOWN_SITE}
     if state.lan_address_of(member, now) is not None and (is_same_site or not via):
         return Route(RouteKind.LAN)
     return Route(RouteKind.RELAY, via=via) if via else Route(RouteKind.NONE)

@@ -9,6 +9,9 @@ ordinary TCP pings, so the request is harmless to a Serf agent, which just acks 
 The first test precedes the join, so that the cluster never sees an unusable address. On
 a LAN it takes three round trips. A test whose request fails has no result, so a
 partition does not turn anyone into a relayed member.
+
+A node that listens only on loopback makes the same request, but a connection to it
+would prove nothing. The tester only says whether that address will do for the cluster.
 """
 
 from collections.abc import Sequence
@@ -21,7 +24,7 @@ from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.effects import Count, DeviceRoster, Notify
 from gossipchat.cluster.membership import events as membership
 from gossipchat.cluster.membership.events import OpenStream, PersistCounter, Status
-from gossipchat.cluster.routing import relays
+from gossipchat.cluster.routing import loopback, relays
 from gossipchat.cluster.routing.directory import UNKNOWN_SITE, KnownNode, site_of
 from gossipchat.cluster.routing.events import (
     Effect,
@@ -157,7 +160,12 @@ def _handle_request(
 ) -> list[Effect]:
     effects: list[Effect] = []
     address = request.source
-    if address and not address.is_relayed and state.dial_backs < MAX_DIAL_BACKS:
+    is_connecting = False
+    if address and address.is_loopback:
+        is_local = state.host.has_address(event.source.host)
+        is_connecting = is_local and not loopback.calls_for_relays(state)
+    elif address and not address.is_relayed and state.dial_backs < MAX_DIAL_BACKS:
+        is_connecting = True
         state.dial_backs += 1
         # The ping has no name, so that no other node at the address logs an error.
         ping = Ping(seq_no=request.seq_no, node=NO_NAME)
@@ -171,7 +179,7 @@ def _handle_request(
         )
     reply = ReachabilityReply(
         observed_host=event.source.host,
-        is_connecting=bool(effects),
+        is_connecting=is_connecting,
         is_relayed=state.is_relayed,
         has_relay=_is_relayed_and_online(state, now),
     )
@@ -203,7 +211,8 @@ def handle_join_request(
 ) -> list[Effect]:
     """Ask a seed to test whether it can connect to this node, then join through it."""
     seed = request.address
-    if seed.is_relayed or not (state.is_relayed or _is_testable(state, seed)):
+    asks_seed = state.is_relayed or _may_leave_loopback(state)
+    if seed.is_relayed or not (asks_seed or _is_testable(state, seed)):
         state.has_made_contact = True
         return [PassUp(request)]
     return _start(state, seed, now, is_join=True)
@@ -225,7 +234,7 @@ def handle_response(
     if not reply.is_relayed:
         # A relayed tester's result is not evidence, so its network is still untested.
         state.tested_networks.put(_network_of(test.tester), None)
-    if test.was_reached or not reply.is_connecting:
+    if test.was_reached or not reply.is_connecting or state.host.is_loopback_only:
         return _conclude(state, test, reply, now)
     wait = WAIT_BEHIND_NAT if _shows_nat(test) else WAIT_WITHOUT_NAT
     # The request took two round trips, and the tester's connection takes about as long.
@@ -277,6 +286,11 @@ def _start(
     source = test.address if state.setting is Reachable.AUTO else None
     is_online = _is_relayed_and_online(state, now)
     marker = RELAYED_REQUEST_MARKER if is_online else REQUEST_MARKER
+    if state.host.is_loopback_only:
+        # This node's need for relays says nothing about its neighbors.
+        marker = REQUEST_MARKER
+        if not state.host.has_address(tester.host):
+            source = None  # Before release 1.2.0, a tester would dial its own loopback.
     ping = Ping(seq_no=test.nonce, node=NO_NAME, source=source, source_node=marker)
     timeout = JOIN_TIMEOUT if is_join else REQUEST_TIMEOUT
     return [
@@ -307,7 +321,9 @@ def decode_reply(response: Message) -> ReplyFromTester | None:
 def _join_untested(
     state: RoutingState, test: ReachabilityTest, *, is_serf_agent: bool
 ) -> list[Effect]:
-    if state.is_relayed and is_serf_agent:
+    is_remote = not state.host.has_address(test.tester.host)
+    needs_relay = state.is_relayed or (is_remote and _may_leave_loopback(state))
+    if needs_relay and is_serf_agent:
         reason = (
             f"{test.tester} is a Serf agent, which cannot relay for this node; use a"
             " gossipchat node as the seed, or listen on an address that the agent can"
@@ -410,6 +426,8 @@ def _should_be_relayed(
     """
     if state.setting is not Reachable.AUTO:
         return state.is_relayed
+    if state.host.is_loopback_only:
+        return state.is_relayed or not reply.is_connecting
     if state.is_relayed:
         # Only a connection from a reachable member can show that relays are not needed.
         is_conclusive = reply.is_connecting and not reply.is_relayed
@@ -518,8 +536,10 @@ def _switch(state: RoutingState, now: float, *, is_relayed: bool) -> list[Effect
     schedule.interval = FIRST_RELAYED_INTERVAL if has_evidence else FIRST_INTERVAL
     schedule.is_outdated = is_relayed and not has_evidence
     change = ReachabilityChanged(is_relayed=is_relayed, address=state.local_address)
+    # A node on loopback asks again at every start, and may listen elsewhere by then.
+    is_lasting = is_relayed and not state.host.is_loopback_only
     return [
-        PersistCounter(what=RELAYED_COUNTER, value=int(is_relayed)),
+        PersistCounter(what=RELAYED_COUNTER, value=int(is_lasting)),
         Notify(change),
         *effects,
         *_schedule(state, schedule.interval, now),
@@ -583,6 +603,14 @@ def handle_roster_changed(
     return _switch(state, now, is_relayed=False)
 
 
+def follow_cluster_to_other_hosts(state: RoutingState, now: float) -> list[Effect]:
+    """Start using relays if this node is on loopback, and its cluster spans hosts."""
+    if not (_may_leave_loopback(state) and loopback.calls_for_relays(state)):
+        return []
+    effects = _switch(state, now, is_relayed=True)
+    return [*effects, *state.announce(), *relays.schedule_review(state, now)]
+
+
 def suspect_move(state: RoutingState, now: float) -> list[Effect]:
     """
     Restart reachability testing, because this host may be on another network.
@@ -625,7 +653,7 @@ def request_test(state: RoutingState, member: KnownNode, now: float) -> list[Eff
 
 
 def _schedule(state: RoutingState, delay: float, now: float) -> list[Effect]:
-    if state.schedule.due <= now + delay:
+    if state.schedule.due <= now + delay or state.host.is_loopback_only:
         return []
     state.schedule.due = now + delay
     return [after(delay, _run_scheduled_test, state.schedule.due)]
@@ -728,6 +756,12 @@ def _testers_for_direct_node(state: RoutingState) -> Sequence[AuthorKey]:
 def _is_testable(state: RoutingState, tester: Address) -> bool:
     is_local = tester.is_loopback or state.local_address.is_loopback
     return state.setting is Reachable.AUTO and not is_local
+
+
+def _may_leave_loopback(state: RoutingState) -> bool:
+    is_auto = state.setting is Reachable.AUTO
+    is_settled = state.is_relayed or state.is_leaving
+    return state.host.is_loopback_only and is_auto and not is_settled
 
 
 def _shows_nat(test: ReachabilityTest) -> bool:

@@ -204,6 +204,8 @@ def address_to_dial(state: RoutingState, peer: AuthorKey, now: float) -> Address
         return seed_address
     if member.address.is_relayed:
         return state.lan_address_of(member, now)
+    if member.address in state.ambiguous_addresses:
+        return seed_address
     # A cloud host often advertises a private address, and is known to its members only
     # by the public one that they use as their seed. It may also have moved since.
     history = state.dial_history.get(peer)
@@ -368,6 +370,8 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
     is_cut_off = _is_cut_off(state, now)
 
     def is_candidate(member: KnownNode) -> bool:
+        if _is_hidden_from_others(state, member):
+            return False
         is_working = state.has_working_link(member.key, now)
         if member.can_relay:
             return is_cut_off or member.is_live or is_working
@@ -417,8 +421,14 @@ def _choose_lan_peers(state: RoutingState, now: float) -> list[AuthorKey]:
 
 def _may_relay(state: RoutingState, key: AuthorKey) -> bool:
     member = state.members.get(key)
-    # A seed becomes our relay before it is in the member list.
-    return member.can_relay if member else key in state.seed_addresses
+    if member is None:
+        # A seed becomes our relay before it is in the member list.
+        return key in state.seed_addresses
+    return member.can_relay and not _is_hidden_from_others(state, member)
+
+
+def _is_hidden_from_others(state: RoutingState, member: KnownNode) -> bool:
+    return bool(state.remote_members) and member.address.is_loopback
 
 
 def _is_cut_off(state: RoutingState, now: float) -> bool:

@@ -11,7 +11,7 @@ from typing import TypeVarTuple
 from msgspec import Struct
 
 from gossipchat.base.containers import BoundedDict
-from gossipchat.base.types import Address, AuthorKey, relayed_address
+from gossipchat.base.types import Address, AuthorKey, NodeName, relayed_address
 from gossipchat.cluster.effects import StartTimer
 from gossipchat.cluster.membership.events import (
     AddressChanged,
@@ -61,6 +61,16 @@ def after(
 ) -> StartTimer:
     """Return an effect that calls ``function(state, *args, now)`` after a delay."""
     return StartTimer(key=RoutingTimer(function=function, args=args), delay=seconds)
+
+
+class ThisHost(Struct, frozen=True, kw_only=True):
+    """The host on which this node runs. By default, all addresses count as its own."""
+
+    site: int = UNKNOWN_SITE
+    """The site of this host's members that have a loopback address."""
+    has_address: Callable[[str], bool] = lambda host: True
+    is_loopback_only: bool = False
+    """Whether this node listens on loopback, and advertises that address."""
 
 
 class OpenLink(Struct):
@@ -168,6 +178,7 @@ class RoutingState:
     has_log: bool
     is_relayed: bool
     site: int
+    host: ThisHost
     devices: Container[AuthorKey] | None = None
     """The devices on the team's roster, or None outside a team."""
     servers: Collection[AuthorKey] = ()
@@ -227,6 +238,12 @@ class RoutingState:
     moved_at: float = -inf
     """When this host's address last changed."""
 
+    # Used by ``loopback``.
+    remote_members: set[NodeName] = field(default_factory=set)
+    """The members on other hosts, including dead ones."""
+    ambiguous_addresses: set[Address] = field(default_factory=set)
+    """The loopback addresses of new members that may be on another host."""
+
     # Used by ``identities``.
     checks: dict[tuple[AuthorKey, int], PendingCheck] = field(default_factory=dict)
 
@@ -276,7 +293,8 @@ class RoutingState:
         relays = tuple(map(relay_id, self.relays))
         if not self.is_relayed:
             return RouteTag(relays=relays).encode() if relays else ""
-        return RouteTag(relays=relays, lan=self.local_address, site=self.site).encode()
+        site = self.host.site if self.local_address.is_loopback else self.site
+        return RouteTag(relays=relays, lan=self.local_address, site=site).encode()
 
     def announce(self) -> list[Effect]:
         """Tell membership about this node's address and route, if they have changed."""
@@ -304,6 +322,10 @@ class RoutingState:
         lan = member.route.lan
         if not self.is_relayed or lan is None or lan == self.local_address:
             return None
+        if lan.is_loopback:
+            return lan if member.route.site == self.host.site else None
+        if self.host.is_loopback_only:
+            return lan if self.host.has_address(lan.host) else None
         sites = {self.site, member.route.site}
         if UNKNOWN_SITE not in sites:
             if len(sites) == 1:
