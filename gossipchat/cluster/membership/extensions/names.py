@@ -143,6 +143,8 @@ def _needs_only_identity_check(
         return True
     # Nothing but the member itself can be at its relayed address.
     is_address_vacant = not member.is_live or member.address.is_relayed
+    # Most members could not check a loopback address, which is on another host.
+    is_address_vacant |= member.address.is_loopback and claim.address.is_relayed
     return is_address_vacant and _has_same_key(state, claim, member)
 
 
