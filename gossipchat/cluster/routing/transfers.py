@@ -86,7 +86,8 @@ class TransferRoutes:
         if member is None or not self.is_member(key):
             return []
         keys = []
-        if state.is_relayed and member.address.is_relayed:
+        is_ambiguous = member.address in state.ambiguous_addresses
+        if state.is_relayed and (member.address.is_relayed or is_ambiguous):
             keys += [relay.key for relay in state.members.relays_in(member.route)]
             keys += state.relays
         helper = state.members.helper_of(key) if self.is_detoured(key) else None
