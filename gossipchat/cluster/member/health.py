@@ -372,7 +372,9 @@ class Health:
         if routing.is_confined and not routing.relay_names():
             is_library = self._member.settings.is_library
             option = (
-                'listen="0.0.0.0:0" and keyring=' if is_library else "--listen 0.0.0.0"
+                'listen="0.0.0.0:0" and keyring='
+                if is_library
+                else "--listen 0.0.0.0 and a key"
             )
             yield warnings.NO_RELAY.problem(
                 "this member listens only on loopback and has no relay, so members on"

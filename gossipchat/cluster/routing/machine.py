@@ -155,7 +155,11 @@ class Routing:
     @property
     def is_confined(self) -> bool:
         """Whether this node listens only on loopback, in a cluster that spans hosts."""
-        return self.state.host.is_loopback_only and bool(self.state.remote_members)
+        state = self.state
+        has_spanned = state.is_relayed and state.setting is Reachable.AUTO
+        return state.host.is_loopback_only and (
+            has_spanned or bool(state.remote_members)
+        )
 
     def relay_names(self) -> tuple[NodeName, ...]:
         """Return the names of the live relays to which this node has a link."""

@@ -41,6 +41,7 @@ from gossipchat.cluster.routing.events import (
 )
 from gossipchat.cluster.routing.machine import Routing
 from gossipchat.cluster.routing.reachability import RELAYED_COUNTER, SITE_COUNTER
+from gossipchat.cluster.routing.state import ThisHost
 from gossipchat.cluster.wire import memberlist
 from gossipchat.cluster.wire.datagrams import (
     DatagramMessage,
@@ -143,10 +144,11 @@ class RoutingHarness:
         counters: Mapping[str, int] | None = None,
         *,
         address: Address = LAN_ADDRESS,
+        host: ThisHost | None = None,
     ) -> None:
         self.now = 1000.0
         self.routing = Routing(
-            key_of("me"), address, setting, Random(1), counters or {}
+            key_of("me"), address, setting, Random(1), counters or {}, host=host
         )
         self.member_list = ManualMemberList(key_of("me"), "me")
         self.routing.follow(self.member_list.view)

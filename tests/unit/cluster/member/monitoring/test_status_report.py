@@ -41,7 +41,7 @@ def peer(node: FakeNode) -> Any:
         "private_rooms", limit=100, is_loss_lasting=True
     )
     peer.membership = MagicMock(dead_names=list)
-    peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
+    peer.routing = MagicMock(is_relayed=False, is_confined=False, relay_names=tuple)
     inventory = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
     peer.replication = MagicMock(inventory=inventory)
     peer.replication.health.blockages.return_value = []
