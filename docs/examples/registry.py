@@ -8,7 +8,8 @@ disappear when the process stops or fails, without any renewals or cleanup.
     python registry.py --seed 127.0.0.1:7950 --watch web
     python registry.py --seed 127.0.0.1:7950 --find web
 
-There is no central server, so any running process can serve as the seed.
+There is no central server, so any running process can serve as the seed. On several
+hosts, run a node on each, and pass ``--seed 127.0.0.1:7946``.
 """
 
 import argparse

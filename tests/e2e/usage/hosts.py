@@ -5,7 +5,14 @@ import shlex
 import signal
 from contextlib import closing, suppress
 
-from testbed.lab import TRACEBACK, CommandResult, Row, is_running
+from testbed.lab import (
+    NO_FRONTENDS,
+    TRACEBACK,
+    CommandResult,
+    NodeProcess,
+    Row,
+    is_running,
+)
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.terminal import PtyProcess
 
@@ -90,3 +97,20 @@ class Host:
         for log_file in self.home.glob("*.log"):
             log = log_file.read_text()
             assert not TRACEBACK.search(log), log
+
+
+class _NodeWithoutListen(NodeProcess):
+    def command(self) -> tuple[str, ...]:
+        identity = ("--name", self.name, "--data", str(self.data_dir))
+        return (*self.program, *identity, *self.options)
+
+
+def start_seeded_daemon(lab: NamespaceLab, name: str, *options: str) -> NodeProcess:
+    """Start the README's daemon on the named host, with the host "one" as its seed."""
+    seed = ("--seed", f"{lab.host_of('one')}:7946")
+    node = _NodeWithoutListen(lab, name, (*NO_FRONTENDS, *seed, *options))
+    lab.nodes.append(node)
+    node.start()
+    if name != "one":
+        node.wait_for_status("one", "alive")
+    return node

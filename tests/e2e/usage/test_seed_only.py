@@ -323,7 +323,7 @@ def test_node_says_at_startup_that_its_name_is_in_use(laptop: Host) -> None:
     assert "is named twin, so this node continues as twin-" in second.stderr
 
 
-def test_node_on_loopback_is_warned_once_the_cluster_spans_other_hosts(
+def test_node_on_loopback_uses_relays_once_the_cluster_spans_other_hosts(
     wired: NamespaceLab, laptop: Host
 ) -> None:
     """Library members listen on loopback by default, and can join a node's cluster."""
@@ -337,12 +337,12 @@ def test_node_on_loopback_is_warned_once_the_cluster_spans_other_hosts(
         return laptop.check("gossipchat status --data=second --json").rows[0]
 
     wired.wait_for(lambda: status()["members"]["alive"] == 2, "the node has joined")
-    assert "listens only on loopback" not in str(status()["warnings"])
+    assert not status()["relayed"]
 
     wired.start("remote", *OPEN, "--seed", f"{laptop.ip}:7946")
 
-    wired.wait_for(lambda: "listens only on loopback" in str(status()["warnings"]))
-    assert "listens only on loopback" not in str(laptop.status()["warnings"])
+    wired.wait_for(lambda: status()["relayed"] and status()["relays"])
+    assert not laptop.status()["relayed"]
 
 
 @pytest.mark.parametrize("seed_type", ["node", "serf"])
