@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from testbed.lab import NodeProcess
+from testbed.lab.lab_process import Program
 from testbed.lab.namespaces import NamespaceLab
-from testbed.lab.serf import random_key
+from testbed.lab.serf import SerfAgent, random_key
 from testbed.lab.versions import export_revision, use_version
 from tests.e2e.usage.hosts import start_seeded_daemon
 
@@ -23,6 +24,16 @@ LOCAL_SEED = "127.0.0.1:7946"
 
 OLD_REVISION = os.environ.get("GOSSIPCHAT_UPGRADE_FROM")
 """A git revision for the daemons to run, as in ``tests.compat``."""
+
+BYSTANDER = """
+import select, socket
+
+with socket.create_server(("127.0.0.1", 7952)) as tcp:
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.bind(tcp.getsockname())
+        print("listening", flush=True)
+        print(select.select([tcp, udp], [], []))
+"""
 
 
 class Worker:
@@ -92,16 +103,19 @@ def check_cooperation(*workers: Worker) -> None:
 def test_workers_start_using_relays_when_another_host_joins(
     wired: NamespaceLab,
 ) -> None:
-    """Two of the workers have the same loopback address, each on its own host."""
+    """On the second host, other programs have the addresses of the first workers."""
+    bystander = Program(wired, "two", (sys.executable, "-c", BYSTANDER))
+    bystander.launch()
     start_daemon(wired, "one")
     anna = Worker(wired, "one", "anna", listen="127.0.0.1:7951")
-    bert = Worker(wired, "one", "bert")
+    bert = Worker(wired, "one", "bert", listen="127.0.0.1:7952")
     assert anna.reaches(bert)
     assert anna("[cluster.status().relayed, str(cluster.address)]") == [
         False,
         "127.0.0.1:7951",
     ]
 
+    wired.wait_for(bystander.output)
     seeds = [f"{wired.host_of('one')}:7946"]
     cleo = Worker(wired, "two", "cleo", listen="127.0.0.1:7951", seeds=seeds)
 
@@ -113,6 +127,7 @@ def test_workers_start_using_relays_when_another_host_joins(
     wired.nodes[0].kill()
     assert anna.reaches(bert)
     assert bert.reaches(anna)
+    assert bystander.output() == "listening\n"
 
 
 @pytest.mark.parametrize(
@@ -138,6 +153,9 @@ def test_workers_that_join_through_their_local_daemons_cooperate(
     anna = Worker(wired, "one", "anna", **options)
     bert = Worker(wired, "two", "bert", **options)
 
+    if OLD_REVISION:
+        # Before 1.2.0, a daemon takes seconds to accept a worker's move to relays.
+        anna.wait_for("cluster.request('who', member='bert') == b'bert'")
     assert bert.reaches(anna)
     check_cooperation(anna, bert)
     bert.wait_for("held != {} and min(held.values()) > 0")
@@ -172,6 +190,22 @@ def test_workers_outlast_their_daemons_and_warn_while_all_are_down(
     for worker in (anna, bert):
         worker.wait_for("cluster.status().healthy")
     assert bert.reaches(anna)
+
+
+@pytest.mark.soak
+def test_worker_whose_only_seed_is_a_remote_serf_agent_says_what_to_pass(
+    wired: NamespaceLab,
+) -> None:
+    agent = SerfAgent(wired, "agent", address=f"{wired.host_of('agent')}:7946")
+    agent.start()
+    source = (
+        f"import gossipchat as g; g.Cluster(seeds=[{agent.address!r}]).start().gone()"
+    )
+    worker = Program(wired, "one", (sys.executable, "-c", source))
+
+    worker.launch()
+
+    wired.wait_for(lambda: worker.log_lines("cannot relay .* listen on an address"))
 
 
 def test_worker_that_may_not_use_relays_is_unhealthy_and_says_what_to_pass(
