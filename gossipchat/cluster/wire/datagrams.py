@@ -96,7 +96,8 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
     observed_host: Annotated[str, Meta(max_length=64)]
     """The IP address from which the request came."""
     is_connecting: bool
-    """Whether the sender is now connecting to the address in the request."""
+    """Whether the sender is now connecting to the address in the request. For a
+    loopback address, this says that the requester needs no relays."""
     is_relayed: bool
     """Whether the sender itself cannot accept connections."""
     has_relay: bool = False

@@ -13,7 +13,7 @@ from gossipchat.cluster.transfers.machine import Transfers
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.requests import Handler
 from testbed.simulator.teams import SimulatedTeam
-from tests.simulation.cluster.fleet import Fleet
+from tests.simulation.cluster.request_fleet import Fleet
 
 pytestmark = pytest.mark.full
 

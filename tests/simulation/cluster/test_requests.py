@@ -24,7 +24,7 @@ from testbed.simulator.request_scenarios import RequestScenario
 from testbed.simulator.requests import Handler
 from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import count_suspicions, seeds
-from tests.simulation.cluster.fleet import WORKER, Fleet
+from tests.simulation.cluster.request_fleet import WORKER, Fleet
 
 pytestmark = pytest.mark.full
 
