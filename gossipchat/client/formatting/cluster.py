@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from io import BytesIO, StringIO
 
 from msgspec.structs import asdict
 
@@ -254,8 +255,10 @@ def format_outcome(member: str, outcome: bytes | Exception) -> str:
     name = escape_invisible(member)
     if isinstance(outcome, Exception):
         return f"{name} failed: {escape_controls(str(outcome))}"
-    lines = outcome.removesuffix(b"\n").split(b"\n")
-    return "\n".join(f"{name}: {_format_payload(line)}" for line in lines)
+    text = StringIO()
+    for line in BytesIO(outcome or b"\n"):
+        text.write(f"{name}: {_format_payload(line)}\n")
+    return text.getvalue().removesuffix("\n")
 
 
 def _format_payload(payload: bytes) -> str:

@@ -372,13 +372,14 @@ class Health:
         if routing.is_confined and not routing.relay_names():
             is_library = self._member.settings.is_library
             option = (
-                'listen="0.0.0.0:0" and keyring='
+                'listen="0.0.0.0:0" and a keyring'
                 if is_library
                 else "--listen 0.0.0.0 and a key"
             )
             yield warnings.NO_RELAY.problem(
                 "this member listens only on loopback and has no relay, so members on"
-                f" other hosts cannot reach it; restart it with {option}",
+                " other hosts cannot reach it; start a node that listens on the"
+                f" network, or restart this member with {option}",
                 # A relay that has only just gone is usually replaced at once.
                 delay=None if routing.is_relayed else 0,
             )

@@ -204,12 +204,20 @@ class RequestService:
 
     @deferred
     async def finish_serving(self, max_wait: float) -> int:
-        """Drain, wait for the replies to be written, and return how many are not."""
+        """
+        Drain, wait for the replies to be written, and return how many are not.
+
+        This also waits for the requests that this member relays. Their callers send
+        new ones through another relay once they know that it is leaving.
+        """
         self.drain()
         reactor = self._transport.reactor
-        await poll_until(
-            reactor, lambda: self._is_closed or not self._machine.owes_replies, max_wait
-        )
+
+        def is_finished() -> bool:
+            is_relaying = self._paths.relays_requests(reactor.seconds())
+            return self._is_closed or not (is_relaying or self._machine.owes_replies)
+
+        await poll_until(reactor, is_finished, max_wait)
         return 0 if self._is_closed else self._machine.serving.awaited_count
 
     def close(self) -> None:

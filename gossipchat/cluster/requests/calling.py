@@ -133,6 +133,7 @@ class Attempt:
         "pending",
         "session",
         "stage",
+        "was_stranded",
     )
 
     def __init__(
@@ -143,6 +144,7 @@ class Attempt:
         self.name = name
         self.key = key
         self.is_fallback = False
+        self.was_stranded = False
         self.stage = _Stage.CONNECTING
         self.session: RequestSession | None = None
         self.offset = 0
@@ -319,9 +321,8 @@ class Calling:
         return self._is_stranded(attempt) and not lacks_helper
 
     def _is_stranded(self, attempt: Attempt) -> bool:
-        """Return whether an attempt is on a direct path that has stopped working."""
         path = attempt.session.path if attempt.session else None
-        return path is not None and self._transfers.is_on_trial(path)
+        return path is not None and self._transfers.is_stranded(path)
 
     def _may_reply(self, attempt: Attempt) -> bool:
         member = self._members.named(attempt.name)
@@ -361,6 +362,10 @@ class Calling:
             return
         if any(map(self._may_reply, pending.attempts)):
             return
+        for attempt in filter(self._is_stranded, pending.attempts):
+            if not attempt.was_stranded:  # Its target gets one try on another path.
+                attempt.was_stranded = True
+                pending.excluded.discard(attempt.name)
         target = self._choose(pending, now)
         if target is not None and self.candidates.is_responding(target):
             for attempt in unwritten:
@@ -531,7 +536,7 @@ class Calling:
         """Send the attempts that were waiting for a path, if it carries requests."""
         if not path.is_open or path.carries_requests is None:
             return
-        if path.peer not in self._connecting or self._transfers.is_on_trial(path):
+        if path.peer not in self._connecting or self._transfers.is_stranded(path):
             return
         if path.carries_requests:
             session = self._session_on(path)

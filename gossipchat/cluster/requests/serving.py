@@ -61,7 +61,7 @@ MAX_REPLY_BYTES = 32 * MIB
 """Size of a handler's unsent replies from which it runs only for the callers that have
 none of them."""
 
-MAX_SLOW_CALLERS = 16
+MAX_SLOW_CALLERS = 64
 """Number of callers with unsent replies at which that exception ends."""
 
 STUCK_AFTER = 10.0
@@ -654,8 +654,8 @@ def _decode_tags(encoded: bytes) -> Tags:
 def describe_stuck(name: str) -> str:
     """Say why a stuck handler takes no requests."""
     return (
-        f"its handler for {name!r} is stuck in work whose callers left over"
-        f" {STUCK_AFTER:g} s ago"
+        f"the handler for {name!r} is stuck: its callers left over {STUCK_AFTER:g} s"
+        " ago, and it is still running"
     )
 
 

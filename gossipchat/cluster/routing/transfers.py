@@ -135,6 +135,13 @@ class TransferRoutes:
             each.key for each in others if each.can_relay and self.is_member(each.key)
         ]
 
+    def is_staying(self, key: AuthorKey) -> bool:
+        """Return whether a member is alive, and is not about to leave."""
+        member = self._state.members.get(key)
+        if member is None or member.record.is_leaving:
+            return False
+        return member.status is Status.ALIVE
+
     def answers_pings(self, key: AuthorKey, since: float) -> bool:
         """Return whether a member is alive, and has shown that after some time."""
         member = self._state.members.get(key)

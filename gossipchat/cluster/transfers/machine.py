@@ -11,6 +11,7 @@ their input as ``FileInput`` and ``RequestInput``.
 """
 
 from collections.abc import Hashable
+from math import inf
 from typing import NamedTuple
 
 from msgspec import Raw
@@ -25,6 +26,7 @@ from gossipchat.cluster.transfers import events
 from gossipchat.cluster.transfers.blocked import BlockedMembers
 from gossipchat.cluster.transfers.events import Delivery, Effect, SendTransferFrame
 from gossipchat.cluster.transfers.messages import (
+    IN_PROGRESS_TYPES,
     PATH_TYPES,
     REQUESTS_TYPE,
     PathProbe,
@@ -105,7 +107,11 @@ silent. A member may hold an ack back for one tick."""
 
 MAX_SILENCE_WITH_HELPER = 1.0
 """Seconds after which an unanswered probe is enough to replace a path, if pings have
-needed a helper too."""
+needed a helper too, and after which a relay is replaced if there is another."""
+
+RELAYING_PERIOD = KEEPALIVE_INTERVAL + 2 * TICK_INTERVAL
+"""Seconds without a forwarded request, reply or keepalive after which a relay knows
+that no request depends on it."""
 
 TRIAL_BYTES = 16_384
 """Padding of the probe that a connection to a blocked member has to carry both ways."""
@@ -158,9 +164,15 @@ class Transfers:
         self._last_relayed: dict[AuthorKey, TransferPath] = {}
         self._full_paths: dict[TransferPath, None] = {}
         self._searches = PathSearches(
-            routes, self._direct, self.blocked, self._effects, self._report_no_path
+            routes,
+            self._direct,
+            self.blocked,
+            self._effects,
+            self._is_fit,
+            self._report_no_path,
         )
         self._sender = SegmentSender(self._connections.values(), secret)
+        self._relayed_requests_at = -inf
         self._overflows = 0
         self._are_files_waiting = False
         self._is_tick_scheduled = False
@@ -236,12 +248,13 @@ class Transfers:
 
     def path_to(self, peer: AuthorKey) -> TransferPath | None:
         """Return the path that new messages to a member take, if there is one."""
-        if self.blocked.avoids_direct(peer):
-            return self._last_relayed.get(peer)
-        path = self._direct.get(peer) or self._last_relayed.get(peer)
-        if path is None or path.relay is None:
-            return path
-        if self._routes.needs_relay(peer):
+        is_blocked = self.blocked.avoids_direct(peer)
+        if not is_blocked and peer in self._direct:
+            return self._direct[peer]
+        path = self._last_relayed.get(peer)
+        if path is None or self._has_better_relay(path):
+            return None
+        if is_blocked or self._routes.needs_relay(peer):
             return path
         # A relay of release 1.0.0 would fail requests that a slow dial can still carry.
         is_stopgap = path.carries_requests and self._routes.likely_helper(peer)
@@ -250,6 +263,17 @@ class Transfers:
     def is_on_trial(self, path: TransferPath) -> bool:
         """Return whether a direct path is unused until it has answered a probe."""
         return path.relay is None and self.blocked.avoids_direct(path.peer)
+
+    def is_stranded(self, path: TransferPath) -> bool:
+        """Return whether a path has stalled, and another way is being used or tried."""
+        if path.relay is None or not path.is_open:
+            return self.is_on_trial(path)
+        is_late = self._connections[path.connection].is_late
+        return is_late and self._has_better_relay(path)
+
+    def relays_requests(self, now: float) -> bool:
+        """Return whether other members' requests seem to depend on this node."""
+        return now < self._relayed_requests_at + RELAYING_PERIOD
 
     def room_for(self, peer: AuthorKey) -> int:
         """
@@ -375,6 +399,8 @@ class Transfers:
     def _handle_late_ack(self, connection: PacedConnection, now: float) -> None:
         path = self._own_paths[connection.number]
         waited = now - connection.waiting_since
+        silence = min(waited, now - connection.heard_at)
+        connection.is_late = silence > MAX_SILENCE_WITH_HELPER
         is_awaited = path.is_held or path.doubted_at is not None
         if is_awaited and waited > LATE_ACK:
             self._effects.append(MemberSilent(key=path.peer, seconds=waited))
@@ -607,6 +633,7 @@ class Transfers:
         now: float,
     ) -> None:
         connection.heard_at = now
+        connection.is_late = False
         path = self._own_paths[connection.number]
         try:
             for frame in event.frames:
@@ -706,7 +733,9 @@ class Transfers:
         origin = relayed.origin
         is_for_us = relayed.target == self._routes.local
         if is_for_us and (path := self._accept_relayed(origin, hop, now)):
-            self._last_relayed[origin] = path
+            # The last replies through a relay that is leaving must not bring it back.
+            if origin not in self._last_relayed or not self._has_better_relay(path):
+                self._last_relayed[origin] = path
             self.blocked.set_helper(origin, hop.peer)
             self._handle_message(path, bytes(relayed.message), now)
             if self._searches and self.path_to(origin):
@@ -719,6 +748,8 @@ class Transfers:
             lane = _Lane(origin=origin, target=relayed.target, is_bulk=True)
             self._enqueue(target.connection, lane, encode_message(relayed), now)
             self._effects.append(Count("transfers.forwarded"))
+            if type_of(bytes(memoryview(relayed.message)[:2])) in IN_PROGRESS_TYPES:
+                self._relayed_requests_at = now
         else:
             self._report_relay_failure(origin, relayed.target, now)
 
@@ -734,6 +765,18 @@ class Transfers:
         if path is None or not (path.is_held or now < path.approved_at + RELAY_TIMEOUT):
             return None
         return path if path.is_open else None
+
+    def _is_fit(self, relay: AuthorKey) -> bool:
+        path = self._direct.get(relay)
+        is_late = path is not None and self._connections[path.connection].is_late
+        return not is_late and self._routes.is_staying(relay)
+
+    def _has_better_relay(self, path: TransferPath) -> bool:
+        if path.relay is None or self._is_fit(path.relay):
+            return False
+        if self.blocked.avoids_direct(path.peer):
+            return any(map(self._is_fit, self._routes.possible_helpers(path.peer)))
+        return any(map(self._is_fit, self._routes.relays_to(path.peer)))
 
     def _may_relay(self, relay: AuthorKey, peer: AuthorKey) -> bool:
         return self._routes.may_relay(relay, peer, is_blocked=peer in self.blocked)

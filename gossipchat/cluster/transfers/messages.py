@@ -72,6 +72,9 @@ PathMessage = PathReady | RelayedMessage | RelayFailure | PathProbe | PathProbeA
 
 PATH_TYPES = range(4, 9)
 
+IN_PROGRESS_TYPES = (7, REQUESTS_TYPE)
+"""The types that show a relay that requests are in progress. 7 is the keepalive."""
+
 _decoder: "msgspec.msgpack.Decoder[PathMessage]" = msgspec.msgpack.Decoder(PathMessage)
 
 

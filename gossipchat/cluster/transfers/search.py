@@ -79,6 +79,9 @@ class Routes(Protocol):
     def possible_helpers(self, key: AuthorKey) -> list[AuthorKey]:
         """Return the members that could relay to a member, the known helpers first."""
 
+    def is_staying(self, key: AuthorKey) -> bool:
+        """Return whether a member is alive, and is not about to leave."""
+
     def answers_pings(self, key: AuthorKey, since: float) -> bool:
         """Return whether a member is alive, and has shown that after some time."""
 
@@ -118,6 +121,7 @@ class PathSearches:
         connected: A live view of the members that have a connection to this node.
         blocked: The blocked members.
         effects: The list to which effects are appended.
+        is_fit: Tells whether a member is a good choice as a relay.
         on_failure: Called when a search has ended without a path.
     """
 
@@ -127,12 +131,14 @@ class PathSearches:
         connected: Container[AuthorKey],
         blocked: BlockedMembers,
         effects: list[Effect],
+        is_fit: Callable[[AuthorKey], bool],
         on_failure: Callable[[AuthorKey, PathObstacle], None],
     ) -> None:
         self._blocked = blocked
         self._routes = routes
         self._connected = connected
         self._effects = effects
+        self._is_fit = is_fit
         self._on_failure = on_failure
         self._searches: dict[AuthorKey, _Search] = {}
 
@@ -229,7 +235,7 @@ class PathSearches:
         return is_blocked
 
     def _use_helpers(self, peer: AuthorKey, search: _Search) -> None:
-        possible = self._routes.possible_helpers(peer)
+        possible = list(filter(self._is_fit, self._routes.possible_helpers(peer)))
         search.hops = self._blocked.choose_helpers(peer, possible, self._connected)
         search.has_helpers = True
 
@@ -259,10 +265,11 @@ class PathSearches:
         if not routes.is_member(peer):
             return []
         hops = [peer] if routes.address_of(peer, now) is not None else []
+        relays = sorted(routes.relays_to(peer), key=self._is_fit, reverse=True)
         if routes.is_relayed:
-            return hops + routes.relays_to(peer)
+            return hops + relays
         # Here a relay is the helper of a detour, so the other hops would time out.
-        return [*routes.relays_to(peer), *hops, routes.local]
+        return [*relays, *hops, routes.local]
 
     def _try_hop(self, peer: AuthorKey, now: float) -> None:
         search = self._searches[peer]

@@ -155,6 +155,7 @@ class PacedConnection:
     Attributes:
         used_at: When a message was last queued or received.
         heard_at: When a frame last arrived.
+        is_late: Whether an ack is so overdue that the peer should not be a relay.
         owed_token: The token of the last segment received, until it is acknowledged.
         owed_bytes: The size of the segments that have not been acknowledged.
         relayed_from: The members whose messages were forwarded on this connection.
@@ -169,6 +170,7 @@ class PacedConnection:
         self.dialed = dialed
         self.used_at = now
         self.heard_at = now
+        self.is_late = False
         self.owed_token: bytes | None = None
         self.owed_bytes = 0
         self.relayed_from: dict[AuthorKey, None] = {}

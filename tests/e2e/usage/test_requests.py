@@ -111,14 +111,20 @@ def test_request_to_all_gets_large_replies_and_names_the_failing_and_the_frozen(
     frozen.freeze()
     result = node.run_in_process(*ask, "--json", "--timeout", timeout)
 
-    assert (text.returncode, text.stderr) == (1, "gossipchat: no reply from failing\n")
+    assert (text.returncode, text.stderr) == (
+        1,
+        "gossipchat: the request did not succeed on failing\n",
+    )
     assert "web0: one\nweb0: two\\x1b[2J\n" in text.stdout
     assert (
         "failing failed: request 'dump' failed on failing: OSError: disk"
         " full\\x1b[2J\\nweb0: fine\n"
     ) in text.stdout
     assert result.returncode == 1
-    assert result.stderr == "gossipchat: no reply from failing and frozen\n"
+    assert (
+        result.stderr
+        == "gossipchat: the request did not succeed on failing and frozen\n"
+    )
     rows = {row["member"]: row for row in map(json.loads, result.stdout.splitlines())}
     assert rows.pop("failing")["error"]["kind"] == "remote"
     assert rows.pop("frozen")["error"]["kind"] in ("timeout", "lost", "refused")

@@ -3,7 +3,11 @@
 import pytest
 
 from gossipchat.base.errors import RefusedError, WaitTimeoutError
-from gossipchat.cluster.membership.events import QueryReceived, QueryRequest
+from gossipchat.cluster.membership.events import (
+    QueryReceived,
+    QueryRequest,
+    TagsRequest,
+)
 from gossipchat.cluster.requests.events import CancelCall, Task
 from gossipchat.cluster.requests.messages import MAX_PAYLOAD_BYTES, RequestOutcome
 from gossipchat.cluster.requests.serving import STUCK_AFTER
@@ -13,7 +17,7 @@ from gossipchat.cluster.transfers.machine import Transfers
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.requests import Handler
 from testbed.simulator.teams import SimulatedTeam
-from tests.simulation.cluster.request_fleet import Fleet
+from tests.simulation.cluster.request_fleet import WORKER, Fleet
 
 pytestmark = pytest.mark.full
 
@@ -191,6 +195,56 @@ def test_query_is_delivered_after_a_stall_only_if_time_remains(
 
     received = fleet.cluster.notifications_of(QueryReceived)
     assert [each[1] for each in received].count("n1") == count
+
+
+# --- Relays ---------------------------------------------------------------------------
+
+
+def relayed_pair(handler: Handler) -> tuple[Fleet, SimulatedNode]:
+    """Return a caller and a worker that have two relays, and the one that they use."""
+    fleet = Fleet(workers=1)
+    cluster = fleet.cluster
+    for name in ("caller", "worker"):
+        cluster.start(name, ["n0"], site=cluster.add_site(name))
+    fleet.caller = cluster.nodes["caller"]
+    fleet.workers = [cluster.nodes["worker"]]
+    fleet.workers[0].requests.handlers["work"] = handler
+    cluster.nodes["n1"].handle(TagsRequest(2, {"role": "relay"}))
+    fleet.workers[0].handle(TagsRequest(2, dict(WORKER)))
+    cluster.run(20)
+    fleet.ask()
+    path = paths_of(fleet.caller).path_to(fleet.workers[0].key)
+    assert path is not None
+    return fleet, next(n for n in cluster.running_nodes if n.key == path.relay)
+
+
+def test_frozen_relay_holds_up_only_written_requests_without_retry() -> None:
+    fleet, relay = relayed_pair(Handler())
+    fleet.cluster.pause(relay.name)
+    fleet.send(b"stranded", timeout=30)
+    retried = fleet.send(b"retried", key=b"k", retry=True)
+    fleet.cluster.run(1.5)
+
+    assert fleet.ask(within=1) == b"x"
+    assert fleet.wait(retried, within=1) == b"retried"
+    assert len(fleet.runs()) == 3
+
+
+def test_leaving_relay_gets_no_new_requests_and_knows_when_the_old_ones_end() -> None:
+    fleet, relay = relayed_pair(Handler(seconds=3))
+    tokens = [fleet.send()]
+    fleet.cluster.run(0.1)
+
+    relay.requests.drain()
+    for _ in range(100):
+        tokens.append(fleet.send())
+        fleet.cluster.run(0.1)
+        if not paths_of(relay).relays_requests(relay.moment.now):
+            fleet.cluster.crash(relay.name)
+            break
+
+    assert not relay.is_running
+    assert {fleet.wait(token) for token in tokens} == {b"x"}
 
 
 # --- Blocked paths --------------------------------------------------------------------

@@ -188,7 +188,7 @@ def _list_all(names: set[str]) -> str:
     "--all",
     "is_for_all",
     is_flag=True,
-    help="Ask every member with the tags, and fail unless all of them reply.",
+    help="Ask every live member with the tags, and fail unless all of them reply.",
 )
 @click.option("--key", metavar="KEY", help="Ask the member that owns this key.")
 @click.option(
@@ -290,7 +290,7 @@ def _request_all(session: NodeSession, call: schema.RemoteCallRequest) -> None:
             failed.add(member)
         _print_outcome(session, member, response)
     if failed:
-        raise GossipChatError(f"no reply from {_list_all(failed)}")
+        raise GossipChatError(f"the request did not succeed on {_list_all(failed)}")
 
 
 def _print_outcome(session: NodeSession, member: str, response: ApiResponse) -> None:

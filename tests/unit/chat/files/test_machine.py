@@ -95,6 +95,9 @@ class Members:
     def possible_helpers(self, key: AuthorKey) -> list[AuthorKey]:
         return []
 
+    def is_staying(self, key: AuthorKey) -> bool:
+        return True
+
     def answers_pings(self, key: AuthorKey, since: float) -> bool:
         return False
 
