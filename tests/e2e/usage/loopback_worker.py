@@ -7,6 +7,8 @@ Its argument is a JSON object of options for ``Cluster``.
 import json
 import logging
 import sys
+from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Event
 
 from gossipchat import Cluster, GossipChatError, OwnershipChange
 
@@ -18,6 +20,16 @@ held: dict[str, int] = {}
 events: list[str] = []
 changes: list[str] = []
 broadcasts: list[str] = []
+started = Event()
+may_finish = Event()
+pool = ThreadPoolExecutor()
+calls: list[Future[bytes]] = []
+
+
+def wait_to_finish(request: object) -> bytes:
+    started.set()
+    may_finish.wait()
+    return b"done"
 
 
 def move(change: OwnershipChange[str]) -> None:
@@ -32,6 +44,7 @@ logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
 options = json.loads(sys.argv[1])
 cluster = Cluster(tags=WORKER, **options)
 cluster.answer("who", lambda request: cluster.name.encode())
+cluster.answer("slow", wait_to_finish)
 cluster.subscribe(lambda each: changes.append(f"{each.member.name} {each.kind.value}"))
 cluster.subscribe_events(lambda event: events.append(event.name))
 cluster.subscribe_ownership(move, SHARDS, WORKER)

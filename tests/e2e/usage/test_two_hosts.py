@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -206,6 +207,31 @@ def test_worker_whose_only_seed_is_a_remote_serf_agent_says_what_to_pass(
     worker.launch()
 
     wired.wait_for(lambda: worker.log_lines("cannot relay .* listen on an address"))
+
+
+def test_daemon_that_stops_lets_the_requests_that_it_relays_finish(
+    wired: NamespaceLab,
+) -> None:
+    relay = start_daemon(wired, "one", "--grace", "60")
+    seeds = [f"{wired.host_of('one')}:7946"]
+    anna = Worker(wired, "two", "anna", seeds=seeds)
+    bert = Worker(wired, "three", "bert", seeds=seeds)
+    anna.wait_for("len(cluster.members()) == 3")
+    anna(
+        "calls.append(pool.submit(cluster.request, 'slow', member='bert', timeout=90))"
+    )
+    bert.wait_for("started.is_set()")
+
+    relay.signal(signal.SIGTERM)
+    # Unlike one that exits at once, a relay that waits keeps answering requests for
+    # its status, and keeps forwarding the keepalives of the request.
+    wired.wait_for(lambda: relay.status()["is_leaving"])
+    forwarded = relay.counter("transfers.forwarded")
+    wired.wait_for(lambda: relay.counter("transfers.forwarded") >= forwarded + 4)
+    bert("may_finish.set()")
+
+    assert anna("calls[0].result().decode()") == "done"
+    relay.wait_for_exit()
 
 
 def test_worker_that_may_not_use_relays_is_unhealthy_and_says_what_to_pass(
