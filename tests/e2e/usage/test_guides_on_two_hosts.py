@@ -114,6 +114,21 @@ def test_sharded_cache_serves_a_caller_on_another_host(hosts: TwoHosts) -> None:
 
 
 @pytest.mark.soak
+def test_request_to_all_gets_a_reply_from_each_host(hosts: TwoHosts) -> None:
+    worker = (
+        "from gossipchat import Cluster\n"
+        f"cluster = Cluster(seeds=[{SEED!r}], tags={{'role': 'web'}})\n"
+        "cluster.answer('uptime', lambda request: b'up')\n"
+        "cluster.start().gone()"
+    )
+    for host in HOSTS:
+        hosts.python(host, "-c", worker)
+    hosts.wait_for_members(2)
+
+    assert hosts.run("two", "-c", block_with(".request_all(")).count(" up\n") == 2
+
+
+@pytest.mark.soak
 def test_readme_program_runs_on_either_host(hosts: TwoHosts) -> None:
     for host in HOSTS:
         assert hosts.run(host, "-c", block_with('"shout"')) == "b'HI'\n"
