@@ -154,7 +154,7 @@ def split_host_port(text: str) -> tuple[str, int]:
         return text, DEFAULT_PORT
     match = _ADDRESS_PATTERN.fullmatch(text)
     # The resolver would read a lone port number as an IPv4 address, such as 0.0.31.10.
-    if match is None or text.isdigit():
+    if match is None or text.isdigit() or not text.isprintable():
         raise UsageError(
             f"invalid address {text!r}: expected HOST or HOST:PORT, as in 10.0.0.1,"
             " 10.0.0.1:7946 or [::1]:7946"

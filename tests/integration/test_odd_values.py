@@ -183,7 +183,10 @@ class TwistedOddValueTests(IntegrationTestCase):
         options = {
             name: next(odd_values.equivalents(v), v) for name, v in valid.items()
         }
-        options["seeds"] = ["\ud800", "\0", odd_values.broken(str, address)]
+        for seed in ("\ud800", "\0"):
+            with self.raises(UsageError, "invalid address"):
+                cluster_type(seeds=[seed])
+        options["seeds"] = [odd_values.broken(str, address)]
         options["tags"] = odd_values.OneShotMapping(TAGS)
         worker = self.worker_type(**options)
         self.addCleanup(worker.close)
