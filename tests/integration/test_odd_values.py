@@ -2,6 +2,7 @@
 
 import contextlib
 import inspect
+import logging
 import sys
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -116,6 +117,13 @@ class TwistedOddValueTests(IntegrationTestCase):
     """The subclasses repeat these tests for the other kinds of cluster and modes."""
 
     worker_type = Worker
+
+    def setUp(self) -> None:
+        super().setUp()
+        # Exceptions with lone surrogates are logged, and xdist cannot report those.
+        logger = logging.getLogger("gossipchat")
+        self.patch(logger, "handlers", [logging.NullHandler()])
+        self.patch(logger, "propagate", False)
 
     async def start_worker(self, **options: Any) -> Worker:
         worker = self.worker_type(name="self", tags=TAGS, **options)
