@@ -42,7 +42,7 @@ if not __package__:
     prepare(needs_namespaces=True)
 
 from bench.harness import options, request_programs
-from bench.harness.brokers import HOST, free_ports, retry, spawn
+from bench.harness.brokers import HOST, free_ports, read_line, retry, spawn
 from bench.harness.request_programs import PROGRAMS, WORKER
 from bench.harness.results import markdown_table, print_report, save_results
 from bench.harness.usage import resident_bytes
@@ -137,14 +137,14 @@ def measure_rates(system: str, seconds: float) -> list[float]:
         if system == "NATS":
             spawn(stack, "nats-server", "-a", HOST, "-p", port, "-l", "/dev/null")
             retry(lambda: socket.create_connection((HOST, port)).close(), OSError)
-        _read_line(spawn(stack, *PROGRAM, "serve", system, port))
+        read_line(spawn(stack, *PROGRAM, "serve", system, port))
         client = spawn(stack, *PROGRAM, "call", system, port)
         rates = []
         for workload in WORKLOADS.values():
             # The first pass opens the connections.
             for duration in (0.2, seconds):
                 print(json.dumps([*workload, duration]), file=client.stdin, flush=True)
-                rate = float(_read_line(client))
+                rate = float(read_line(client))
             rates.append(rate)
         return rates
 
@@ -224,7 +224,7 @@ async def _start_workers(
         for port in free_ports(count)
     ]
     for worker in workers:
-        await asyncio.to_thread(_read_line, worker)
+        await asyncio.to_thread(read_line, worker)
     while len(seed.members()) <= count:  # noqa: ASYNC110
         await asyncio.sleep(0.01)
     return workers
@@ -275,14 +275,6 @@ async def measure_flood(seconds: float) -> Flood:
             suspicions = statuses.count(Status.SUSPECT) + local.incarnation - 1
     growth = (max(sizes) - idle_size) / 2**20
     return Flood(rate, outcomes.count(False), suspicions, growth)
-
-
-def _read_line(process: "subprocess.Popen[str]") -> str:
-    assert process.stdout is not None
-    line = process.stdout.readline()
-    if not line:
-        raise RuntimeError("a program has exited; its error is printed above")
-    return line
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:

@@ -26,7 +26,7 @@ if not __package__:
     prepare(needs_namespaces=True)
 
 from bench.harness import options, slow_caller_programs
-from bench.harness.brokers import spawn
+from bench.harness.brokers import read_line, spawn
 from bench.harness.results import markdown_table, print_report, save_results
 from testbed.network.cleanup import exit_on_termination_signals
 from testbed.network.namespaces import NamespaceHost, NamespaceNetwork
@@ -75,12 +75,12 @@ def measure(seconds: float) -> dict[str, list[float]]:
             program = (sys.executable, "-m", slow_caller_programs.__name__, role)
             addresses = (f"{each.ip_address}:7946" for each in (host, hosts[0]))
             process = spawn(stack, *_inside(host.name), *program, *addresses)
-            _read_line(process)
+            read_line(process)
             return process
 
         def time_requests() -> list[float]:
             print(seconds, file=timed.stdin, flush=True)
-            return [float(each) for each in _read_line(timed).split()]
+            return [float(each) for each in read_line(timed).split()]
 
         start("worker", hosts[0])
         timed = start("timed", hosts[1])
@@ -96,14 +96,6 @@ def measure(seconds: float) -> dict[str, list[float]]:
 
 def _inside(namespace: str) -> tuple[str, ...]:
     return ("ip", "netns", "exec", namespace)
-
-
-def _read_line(process: "subprocess.Popen[str]") -> str:
-    assert process.stdout is not None
-    line = process.stdout.readline()
-    if not line:
-        raise RuntimeError("a program has exited; its error is printed above")
-    return line
 
 
 if __name__ == "__main__":

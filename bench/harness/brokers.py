@@ -51,6 +51,15 @@ def spawn(stack: ExitStack, *command: object) -> "subprocess.Popen[str]":
     return process
 
 
+def read_line(process: "subprocess.Popen[str]") -> str:
+    """Return the next line of a process from ``spawn``, or raise if it has exited."""
+    assert process.stdout is not None
+    line = process.stdout.readline()
+    if not line:
+        raise RuntimeError("a program has exited; its error is printed above")
+    return line
+
+
 def start_nats_servers(home: Path, stack: ExitStack) -> dict[int, int]:
     """Start a JetStream cluster, and return each server's process ID by client port."""
     ports = free_ports(2 * SERVERS)
