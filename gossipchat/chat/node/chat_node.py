@@ -263,14 +263,14 @@ class ChatNode:
 
         In a team, also start removing any people who have asked to leave it.
         """
+        if self.member.key in self.servers.names():
+            self.vital_nodes.own_crashes.start(wall_ms())
         self.push.start(self.storage.stored.last_n)
         self.member.start()
         self.member.resources.on_close(self.revocations.close, self.push.stop)
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
         self.webhooks.start()
-        if self.member.key in self.servers.names():
-            self.vital_nodes.own_crashes.start(wall_ms())
         self.warning_notifications.start()
         self.delays.start()
         self.member.resources.add_job(self._record_use_of_sessions)

@@ -343,6 +343,23 @@ def test_phone_is_notified_once_by_its_own_server_that_keeps_crashing(lab: Lab) 
         assert summary not in str(hub.status()["warnings"])
 
 
+@pytest.mark.skipif(shutil.which("strace") is None, reason="strace isn't installed")
+def test_server_on_a_slow_disk_counts_a_crash_right_after_its_start(lab: Lab) -> None:
+    team = TeamBuilder.of("anna")
+    team.add_server("hub")
+    (hub,) = lab.start_team(team, "hub")
+    # With -D, the process that is started, and killed, is still the node.
+    strace = ["strace", "-Df", "--seccomp-bpf", "-o", os.devnull]
+    strace += ["-P", str(hub.data_dir / "crashes.json.new"), "-etrace=fsync,fdatasync"]
+    hub.program = (*strace, "-einject=fsync,fdatasync:delay_enter=1s", *hub.program)
+
+    for _ in range(3):
+        hub.kill()
+        hub.start()
+
+    assert "hub is unreachable, on and off" in str(hub.status()["warnings"])
+
+
 def test_server_stays_healthy_when_the_last_laptop_has_gone(lab: Lab) -> None:
     anna = found_team(lab, "anna")
     hub = start_server(lab, "hub", "--no-certificate", "--web=none")

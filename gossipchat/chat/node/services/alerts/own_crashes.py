@@ -8,6 +8,8 @@ runs. Only crashes count, because setting up a server can take several restarts.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -20,6 +22,7 @@ from gossipchat.cluster.member.monitoring.flapping import (
     STEADY_SECONDS,
 )
 from gossipchat.cluster.member.running import RunningMember
+from gossipchat.cluster.member.state_files import write_file
 
 
 class _Crashes(Struct, frozen=True, kw_only=True):
@@ -56,13 +59,21 @@ class OwnCrashes:
         self._steady_at = float("-inf")
 
     def start(self, now_ms: int) -> None:
-        """Record that a run begins at a time in Unix milliseconds."""
-        saved: _Crashes | None = self._member.files.read(CRASHES_FILE, _Crashes)
+        """
+        Record that a run begins at a time in Unix milliseconds.
+
+        This waits for the disk, because a server in a crash loop may not last until a
+        write in the background is done. So call it before the member starts.
+        """
+        files = self._member.files
+        saved: _Crashes | None = files.read(CRASHES_FILE, _Crashes)
         crashes = _Crashes() if saved is None else saved.with_restart(now_ms)
         if crashes.since_ms is not None:
             self._since = self._now() - (now_ms - crashes.since_ms) / 1000
             self._steady_at = self._now() + STEADY_SECONDS
-        self._save(crashes)
+        if files.directory is not None:
+            with suppress(StorageError):  # A failing disk has a warning of its own.
+                write_file(files.directory, CRASHES_FILE, crashes)
         self._member.resources.on_close(self._stop)
 
     def flapping_since(self) -> float | None:
@@ -71,10 +82,8 @@ class OwnCrashes:
 
     def _stop(self) -> Deferred[None] | None:
         # A node that has run into a bug also shuts down in an orderly way.
-        return None if self._member.has_failed else self._save(None)
-
-    def _save(self, crashes: _Crashes | None) -> Deferred[None]:
-        saving = self._member.files.write(CRASHES_FILE, crashes)
-        # A failing disk has a warning of its own.
-        saving.addErrback(Failure.trap, StorageError)
-        return saving
+        if self._member.has_failed:
+            return None
+        deleting = self._member.files.write(CRASHES_FILE, None)
+        deleting.addErrback(Failure.trap, StorageError)
+        return deleting
