@@ -193,9 +193,29 @@ class PortTests(TransportTestCase):
         alice.drain_udp()
         alice.send_packet(bob.address, [encode(PING)])
         self.reactor.run_until(lambda: all(client.is_closed for client in clients))
-        self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(bobs_link, "leaving")])
+        (ended,) = bob.wait_for(LinkEnded)
+        self.assertEqual((ended.link, ended.reason), (bobs_link, None))
         self.assertEqual(alice.events, [])
         self.assertEqual(alice.counters["packets.send_failed"], 1)
+
+    def test_stop_refuses_connections_before_a_peer_sees_its_link_end(self) -> None:
+        """The peer then checks for a crash, which an accepted connection would hide."""
+        alice = self.start_transport()
+        bob = self.start_transport()
+        alice.link_to(bob)
+        end = alice.links.end
+        errors = []
+
+        def connect_and_end(number, reason):
+            with socket.socket() as client:
+                errors.append(client.connect_ex(tuple(alice.address)))
+            end(number, reason)
+
+        self.patch(alice.links, "end", connect_and_end)
+
+        alice.shut_down()
+
+        self.assertEqual(errors, [errno.ECONNREFUSED])
 
     def test_reactor_shutdown_releases_the_port(self) -> None:
         address = self.start_transport().address

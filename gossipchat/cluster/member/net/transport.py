@@ -158,15 +158,17 @@ class Transport(NetContext, ServerFactory):
         """
         self.is_stopped = True
         self._ports.close()
+        # Twisted closes a listening port in the next reactor turn.
+        await deferLater(self.reactor, 0)
+        # A member that leaves has ended its links, so any others end as in a crash: for
+        # no reason, and with a port that already refuses the peers' checks.
         for link in list(self.links.open):
-            self.links.end(link, "leaving")
+            self.links.end(link, None)
         for connection in list(self.connections):
             if not connection.is_ended:
                 connection.abort(UnreachableError(NODE_STOPPED))
         for connection in list(self.connections):
             await connection.closed
-        # Twisted closes a listening port in the next reactor turn.
-        await deferLater(self.reactor, 0)
         for timer in list(self.timers):
             if timer.active():
                 timer.cancel()

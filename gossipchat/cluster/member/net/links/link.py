@@ -445,9 +445,9 @@ class Link(TcpConnection):
 
     # --- Closing ----------------------------------------------------------------------
 
-    def end(self, reason: str) -> None:
+    def end(self, reason: str | None) -> None:
         """
-        Send a ``Close`` frame with the given reason and close the link.
+        Close the link, after a ``Close`` frame if there is a reason to give.
 
         A stalled link is aborted instead if another link is replacing it. The peer will
         request any missing data over the new link, so the old one must not deliver it a
@@ -459,7 +459,7 @@ class Link(TcpConnection):
         is_replaced = reason in ("replaced", "silent", "overloaded")
         self._close(
             reason,
-            final_frames=[Close(reason=reason)],
+            final_frames=[] if reason is None else [Close(reason=reason)],
             abort=is_stalled and is_replaced,
         )
 

@@ -171,8 +171,8 @@ class LinkManager:
         if link.is_buffer_full:
             backlog[link] += size
 
-    def end(self, number: int, reason: str) -> None:
-        """Send a ``Close`` frame and close the link, without emitting ``LinkEnded``."""
+    def end(self, number: int, reason: str | None) -> None:
+        """Close a link as ``Link.end`` does, without emitting ``LinkEnded``."""
         link = self.open.pop(number, None)
         if link is not None:
             link.end(reason)

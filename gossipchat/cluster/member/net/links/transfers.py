@@ -84,7 +84,7 @@ class TransferManager(LinkManager):
         else:
             link.write(withheld, frame)
 
-    def end(self, number: int, reason: str) -> None:
+    def end(self, number: int, reason: str | None) -> None:
         """Close a connection, without emitting ``TransferEnded``."""
         self._withheld_acks.pop(number, None)
         super().end(number, reason)
