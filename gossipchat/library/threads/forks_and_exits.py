@@ -21,6 +21,10 @@ from gossipchat.library.threads.futures import LockFreeFuture
 EXIT_TIMEOUT = 7.5
 """Maximum seconds beyond its ``grace`` that the program's exit waits for a member."""
 
+MIN_EXIT_TIMEOUT = 15.0
+"""Lower bound of that whole wait. A frozen child is killed sooner than this, so that it
+does not outlive its program."""
+
 
 class RegisteredThread(Protocol):
     """A ``MemberThread``, as a fork or an exit sees it."""
@@ -107,7 +111,7 @@ class _Registry:
         for thread in threads:
             thread.request_leave()
         for thread in threads:
-            thread.join(thread.grace + EXIT_TIMEOUT)
+            thread.join(max(thread.grace + EXIT_TIMEOUT, MIN_EXIT_TIMEOUT))
 
     def watch_worker_exit(self) -> None:
         """

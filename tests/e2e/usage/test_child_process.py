@@ -315,7 +315,7 @@ def test_only_a_child_that_is_frozen_while_its_program_runs_is_killed(
     """The cases run at the same time, because each takes ten seconds."""
 
     def start_alone(source: str) -> Process:
-        source = f"{PRELUDE}\ncluster = Cluster(process=True)\n{source}"
+        source = f"{PRELUDE}\ncluster = Cluster(process=True, grace=1)\n{source}"
         return stack.enter_context(run_program(source, "127.0.0.1:1"))
 
     def freeze_child(program: Process, then: str) -> int:
