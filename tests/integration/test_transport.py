@@ -206,7 +206,7 @@ class PortTests(TransportTestCase):
         end = alice.links.end
         errors = []
 
-        def connect_and_end(number, reason):
+        def connect_and_end(number: int, reason: str | None) -> None:
             with socket.socket() as client:
                 errors.append(client.connect_ex(tuple(alice.address)))
             end(number, reason)
