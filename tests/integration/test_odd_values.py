@@ -253,8 +253,9 @@ class TwistedOddValueTests(IntegrationTestCase):
             called = Event()
 
             def call(_self: object, _item: object) -> Any:
+                behavior = behaviors.pop(0) if behaviors else returning(None)
                 called.set()
-                return behaviors.pop(0)() if behaviors else None
+                return behavior()
 
             def lack(_self: object, name: str) -> None:
                 # A proxy can start to fail after it has been subscribed.
@@ -262,6 +263,10 @@ class TwistedOddValueTests(IntegrationTestCase):
 
             methods = {"__call__": call, "__getattr__": lack}
             unsubscribe = subscribe(odd_values.broken(object, **methods))
+            if subscribe is subscribe_ownership:
+                # Its first item has no cause. One step ahead of the callback, the key
+                # could come and go unread, and then there would be no item.
+                await worker.wait(called)
             while behaviors:
                 called.clear()
                 await resolve(cause())
