@@ -35,7 +35,7 @@ from gossipchat.cluster.wire.frames import (
 EffectT = TypeVar("EffectT")
 
 
-class Moment(NamedTuple):
+class Moment(Struct, frozen=True, gc=False):
     """A point in time on both the monotonic clock and the wall clock."""
 
     now: float

@@ -29,9 +29,9 @@ Elsewhere in the code, a lowercase *peer* is the node at the other end of a link
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Any, TypeAlias, get_args
+from typing import Any, TypeAlias, cast, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -215,6 +215,15 @@ class Peer:
         self._parts: dict[str, Part] = {}
         self._receivers: dict[type, str] = {}
         self._observers: dict[type, tuple[str, ...]] = {}
+        self._dispatchers: dict[type, Callable[[Any, Moment], list[Effect]]] = {
+            PacketReceived: self._receive_packet,
+            FrameReceived: self._receive_frame,
+            FramesReceived: self._receive_frames,
+            effects.TimerFired: self._fire_timer,
+            effects.Started: self._start,
+            effects.Stalled: self._report_stall,
+            effects.LeaveRequest: self._leave,
+        }
         if routing is not None:
             # Routing goes first, because the others may use a new link, or send to a
             # new member, immediately.
@@ -269,28 +278,28 @@ class Peer:
         return self._deliver(event, moment, *self._observers.get(type(event), ()))
 
     def _dispatch(self, event: Event, moment: Moment) -> list[Effect]:
-        match event:
-            case PacketReceived():
-                return self._receive_packet(event, moment)
-            case FrameReceived():
-                return self._receive_frame(event, moment)
-            case FramesReceived():
-                return self._receive_frames(event, moment)
-            case effects.TimerFired((str(machine), key)):
-                return self._deliver(effects.TimerFired(key), moment, machine)
-            case effects.Started():
-                return self.notify(event, moment) + self._start_routing(moment)
-            case effects.Stalled():
-                return self._deliver(event, moment, MEMBERSHIP, REPLICATION, ROUTING)
-            case effects.LeaveRequest():
-                # The observers may still have something to say. Replication gets the
-                # request later, in _route_notification.
-                farewells = self.notify(event, moment)
-                return farewells + self._deliver(event, moment, MEMBERSHIP)
+        dispatch = self._dispatchers.get(type(event))
+        if dispatch is not None:
+            return dispatch(event, moment)
         receiver = self._receivers.get(type(event))
         if receiver is None:
             raise TypeError(f"no state machine receives a {type(event).__name__}")
         return self._deliver(event, moment, receiver)
+
+    def _fire_timer(self, fired: effects.TimerFired, moment: Moment) -> list[Effect]:
+        machine, key = cast("tuple[str, Hashable]", fired.key)
+        return self._deliver(effects.TimerFired(key), moment, machine)
+
+    def _start(self, started: effects.Started, moment: Moment) -> list[Effect]:
+        return self.notify(started, moment) + self._start_routing(moment)
+
+    def _report_stall(self, stalled: effects.Stalled, moment: Moment) -> list[Effect]:
+        return self._deliver(stalled, moment, MEMBERSHIP, REPLICATION, ROUTING)
+
+    def _leave(self, request: effects.LeaveRequest, moment: Moment) -> list[Effect]:
+        # The observers may still have something to say. Replication gets the request
+        # later, in _route_notification.
+        return self.notify(request, moment) + self._deliver(request, moment, MEMBERSHIP)
 
     # --- Routing between the state machines -------------------------------------------
 
@@ -307,24 +316,24 @@ class Peer:
         """Route an effect to other state machines, and return the driver's effects."""
         if source == MEMBERSHIP and self._is_withheld(effect):
             return []
-        destination = self._receivers.get(type(effect))
+        kind = type(effect)
+        destination = self._receivers.get(kind)
         if destination is not None:
             return self._deliver(effect, moment, destination)
-        if source != ROUTING and self._routing and type(effect) in OUTGOING:
+        if kind in OUTGOING and source != ROUTING and self._routing:
             return self._deliver(effect, moment, ROUTING)
-        match effect:
-            case routing.PassUp(event):
-                return self._dispatch(event, moment)
-            case effects.StartTimer(key, delay):
-                # Tag the timer, so that it returns to the state machine that set it.
-                return [effects.StartTimer(key=(source, key), delay=delay)]
-            case SendDatagram():
-                return self._route(source, self._address_datagram(effect), moment)
-            case effects.Rename():
-                return [effect, *self.notify(effect, moment)]
-            case Notify():
-                return self._route_notification(effect, moment)
-        return [] if type(effect) in INTERNAL_EFFECTS else [effect]
+        if kind is Notify:
+            return self._route_notification(effect, moment)
+        if kind is effects.StartTimer:
+            # Tag the timer, so that it returns to the state machine that set it.
+            return [effects.StartTimer((source, effect.key), effect.delay)]
+        if kind is routing.PassUp:
+            return self._dispatch(effect.event, moment)
+        if kind is SendDatagram:
+            return self._route(source, self._address_datagram(effect), moment)
+        if kind is effects.Rename:
+            return [effect, *self.notify(effect, moment)]
+        return [] if kind in INTERNAL_EFFECTS else [effect]
 
     def _is_withheld(self, effect: object) -> bool:
         """Return whether a frame could announce an address that is still untested."""
