@@ -61,14 +61,19 @@ def make_call(
     return call
 
 
-@deferred
-async def send_call(lifecycle: Lifecycle, call: Call) -> bytes:
+def send_call(lifecycle: Lifecycle, call: Call) -> defer.Deferred[bytes]:
     """Send a call from the reactor once the member has joined, and return the reply."""
+    if lifecycle.member is None or not lifecycle.has_joined:
+        return _send_after_join(lifecycle, call)
+    return lifecycle.member.requests.call(call).addCallback(reply_of)
+
+
+@deferred
+async def _send_after_join(lifecycle: Lifecycle, call: Call) -> bytes:
     reactor = lifecycle.running().reactor
-    if not lifecycle.has_joined:
-        deadline = reactor.seconds() + call.timeout
-        await wait_for_join(lifecycle, call.name, call.timeout)
-        call = replace(call, timeout=max(0.0, deadline - reactor.seconds()))
+    deadline = reactor.seconds() + call.timeout
+    await wait_for_join(lifecycle, call.name, call.timeout)
+    call = replace(call, timeout=max(0.0, deadline - reactor.seconds()))
     return reply_of(await lifecycle.running().requests.call(call))
 
 

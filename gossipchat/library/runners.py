@@ -3,7 +3,6 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from inspect import isawaitable
 from queue import SimpleQueue
@@ -149,9 +148,10 @@ class ReactorRunner:
 
     def start(self, job: Job) -> None:
         """Call the handler now."""
-        # The job has logged an exit, which would skip the member's other jobs.
-        with suppress(KeyboardInterrupt, SystemExit):
+        try:
             _call_handler(job, _await_job)
+        except (KeyboardInterrupt, SystemExit):
+            return  # The job has logged it, and it would skip the member's other jobs.
 
     def finish(self) -> None:
         """Do nothing, because there are no threads."""

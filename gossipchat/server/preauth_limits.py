@@ -43,7 +43,6 @@ from gossipchat.cluster.member.net.connections import (
     limit_read_size,
     site_of,
 )
-from gossipchat.cluster.member.net.tls import LimitedTLSProtocol
 from gossipchat.cluster.member.net.tls_screen import MAX_HANDSHAKE_BYTES, FrontendScreen
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.server.api.turns import Pacer
@@ -177,7 +176,7 @@ class TlsRefusals:
         )
 
 
-class _PacedTLSProtocol(LimitedTLSProtocol, BufferingTLSTransport):
+class _PacedTLSProtocol(BufferingTLSTransport):
     """
     A TLS connection whose input waits for a reactor turn with time, until it signs in.
 
@@ -191,23 +190,31 @@ class _PacedTLSProtocol(LimitedTLSProtocol, BufferingTLSTransport):
 
     def __init__(self, factory: FrontendTLSFactory, wrapped: Protocol) -> None:
         super().__init__(factory, wrapped)
-        self.screen = FrontendScreen()
+        self._screen = FrontendScreen()
         self._is_waiting = False
         self._is_paused_by_frontend = False
 
     def dataReceived(self, data: bytes) -> None:
-        is_stranger = self.is_handshaking() or has_limited_reads(self.transport)
+        is_stranger = self._is_handshaking() or has_limited_reads(self.transport)
         if is_stranger and not self.factory.pacer.has_time():
             self._is_waiting = True
             self.transport.pauseProducing()
             self.factory.pacer.wait().addCallback(lambda _: self._resume(data))
         else:
-            super().dataReceived(data)
+            self._decrypt(data)
 
-    def refuse_handshake(self, reason: DecodeError) -> None:
-        if self.factory.refusals is not None:
-            self.factory.refusals.record(self.transport.getPeer().host, reason)
-        super().refuse_handshake(reason)
+    def _is_handshaking(self) -> bool:
+        tls = self.getHandle()  # type: ignore[no-untyped-call]
+        return tls.get_peer_finished() is None
+
+    def _decrypt(self, data: bytes) -> None:
+        try:
+            for admitted in self._screen.limit(data, self._is_handshaking):
+                super().dataReceived(admitted)  # type: ignore[no-untyped-call]
+        except DecodeError as exc:
+            if self.factory.refusals is not None:
+                self.factory.refusals.record(self.transport.getPeer().host, exc)
+            self.abortConnection()  # type: ignore[no-untyped-call]
 
     def pauseProducing(self) -> None:
         self._is_paused_by_frontend = True
@@ -226,7 +233,7 @@ class _PacedTLSProtocol(LimitedTLSProtocol, BufferingTLSTransport):
                 self.transport.resumeProducing()
             # The connection's deadline closes it after a failure.
             with log.failuresHandled("unexpected error while reading from a client"):
-                super().dataReceived(data)
+                self._decrypt(data)
 
 
 class FrontendTLSFactory(TLSMemoryBIOFactory):

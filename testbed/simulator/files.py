@@ -181,6 +181,10 @@ class SimulatedFiles:
         match event:
             case replication.FrameReceived(number, frame):
                 self._node.handle(transfers.TransferFramesReceived(number, [frame]))
+            case replication.FramesReceived(received):
+                frames = [each.frame for each in received]
+                number = received[0].link
+                self._node.handle(transfers.TransferFramesReceived(number, frames))
             case replication.LinkOpened():
                 opened = transfers.TransferOpened(event.link, event.peer, event.dialed)
                 self._node.handle(opened)
@@ -188,7 +192,8 @@ class SimulatedFiles:
                 self._node.handle(transfers.TransferEnded(number, event.reason))
 
     def _send_frame(self, effect: transfers.SendTransferFrame) -> None:
-        self._links.send(effect.connection, (effect.frame,))
+        frames = (effect.frame,) if effect.ack is None else (effect.ack, effect.frame)
+        self._links.send(effect.connection, frames)
 
     def _close(self, effect: transfers.EndTransfer) -> None:
         self._links.close(effect.connection, effect.reason)

@@ -81,7 +81,7 @@ def test_only_known_modules_can_make_tls_connections() -> None:
     assert {source.path for source in PACKAGE if uses_tls.search(source.text)} == {
         "gossipchat/server/preauth_limits.py",
         "gossipchat/server/web/certificates/authority.py",
-        "gossipchat/cluster/member/net/links/link.py",
+        "gossipchat/cluster/member/net/links/encryption.py",
         "gossipchat/cluster/member/net/threaded_tls.py",
         "gossipchat/chat/node/services/alerts/web_push.py",
     }

@@ -95,7 +95,7 @@ def describe(value: Any) -> Any:
         return [describe(item) for item in value]
     if isinstance(value, frozenset):
         return sorted(map(describe, value))
-    return value.hex() if isinstance(value, bytes) else value
+    return value.hex() if isinstance(value, bytes | memoryview) else value
 
 
 def objects_in(meaning: Any) -> Iterator[dict[str, Any]]:

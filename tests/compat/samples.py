@@ -151,11 +151,11 @@ TRANSFERS: list[transfers.TransferMessage] = [
         items=[
             requests.Request(1, name="get", remaining_ms=9, size=1, data=b"k"),
             requests.Proceed(2),
-            requests.RequestPart(2, offset=0, data=b"p"),
+            requests.RequestPart(2, offset=0, data=memoryview(b"p")),
             requests.RequestReply(
                 3, outcome=requests.RequestOutcome.OK, size=2, data=b"v"
             ),
-            requests.ReplyPart(3, offset=1, data=b"w"),
+            requests.ReplyPart(3, offset=1, data=memoryview(b"w")),
             requests.Cancel(4),
         ]
     ),

@@ -300,6 +300,12 @@ class LinkClient(RawClient):
         self.transport.write(self.data)
 
 
+class TransferClient(LinkClient):
+    """A client that opens a transfer connection by hand."""
+
+    is_transfer = True
+
+
 class TransportTestCase(IntegrationTestCase):
     """A test case that has a ``ManualReactor`` and checks that it is left clean."""
 

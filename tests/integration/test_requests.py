@@ -58,6 +58,19 @@ class TwistedRequestTests(IntegrationTestCase):
         caller = await self.start_member("caller")
         return caller, await self.start_member("worker", caller, tags={"role": "w"})
 
+    async def test_loop_of_requests_to_the_member_itself_lets_timers_run(self) -> None:
+        member = await self.start_member("alone")
+        member.answer("echo", echo)
+        await member.request("echo")
+        timer = reactor.callLater(0.05, lambda: None)
+
+        for _ in range(1_000_000):
+            await member.request("echo")
+            if not timer.active():
+                break
+
+        self.assertFalse(timer.active())
+
     async def test_largest_payload_arrives_with_its_source_and_time(self) -> None:
         caller, worker = await self.start_pair()
         gate = Gate()

@@ -23,6 +23,7 @@ from tests.integration.harness import (
     OTHER_KEY,
     LinkClient,
     RecordingTransport,
+    TransferClient,
     TransportTestCase,
 )
 
@@ -30,10 +31,6 @@ TEAM = b"a" * 32
 OTHER_TEAM = b"b" * 32
 
 LARGE_FRAME = Batches((bytes(MAX_UNTRUSTED_BYTES // 3),))
-
-
-class TransferClient(LinkClient):
-    is_transfer = True
 
 
 class KeyUpdatingClient(LinkClient):
@@ -156,7 +153,7 @@ class TeamLinkTests(TransportTestCase):
         transfers = TransferManager(server, server.links)
         TransferClient(server, cluster_key=team_key(TEAM, b"link"))
         number = server.wait_for(TransferOpened)[0].connection
-        tcp = transfers.open[number].transport.transport
+        tcp = transfers.open[number].tcp
 
         assert tcp.bufferSize == STRANGER_READ_BYTES
         transfers.trust(number)

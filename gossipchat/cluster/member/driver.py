@@ -135,6 +135,7 @@ class Driver:
         self._on_crash = on_crash
         self._events: deque[Event] = deque()
         self._events_from_threads: deque[Event] = deque()
+        self._afterwards: deque[Callable[[], None]] = deque()
         self._is_wakeup_pending = False
         self._is_handling = False
         self._is_stopped = False
@@ -178,6 +179,15 @@ class Driver:
                     self._perform(effect)
         finally:
             self._is_handling = False
+        while self._afterwards:
+            self._afterwards.popleft()()
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Call a function after the current events, or else in the next turn."""
+        if self._is_handling:
+            self._afterwards.append(function)
+        else:
+            self._transport.call_later(0, function)
 
     def feed_unreported(self) -> None:
         """Bring the state machines up to date, for a caller that will read them."""

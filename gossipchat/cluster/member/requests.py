@@ -21,6 +21,7 @@ from gossipchat.cluster.member.async_utils import deferred, poll_until
 from gossipchat.cluster.member.driver import STOPPING, Driver
 from gossipchat.cluster.member.net.links.transfers import TransferManager
 from gossipchat.cluster.member.net.transport import Transport
+from gossipchat.cluster.member.net.turns import Turns
 from gossipchat.cluster.member.peer import REQUESTS, TRANSFERS, Peer
 from gossipchat.cluster.member.transfers import perform_transfer_effects
 from gossipchat.cluster.membership.events import QueryReceived
@@ -43,7 +44,7 @@ from gossipchat.cluster.requests.serving import Concurrency, describe_stuck
 from gossipchat.cluster.transfers.machine import IDLE, Transfers
 
 MAX_SUBMISSIONS_PER_TURN = 512
-"""Number of calls and replies that one reactor turn handles, in a few milliseconds."""
+"""Number of calls and replies that are sent together, in a few milliseconds."""
 
 OnResult = Callable[[CallResult], None]
 """The ``token`` of a call, which is called on the reactor with the call's result."""
@@ -63,7 +64,9 @@ class RequestService:
         self._driver = driver
         self._transport = transport
         self._connections = TransferManager(transport, transport.links)
+        self._connections.on_frames = driver.feed
         perform_transfer_effects(driver, self._connections)
+        self._turns = Turns(transport, self._take_turn)
         self._submitted: deque[Submission] = deque()
         self._waiting: set[object] = set()
         self._is_turn_due = False
@@ -112,9 +115,9 @@ class RequestService:
         return finished
 
     def submit(self, item: Submission) -> None:
-        """Pass on a call or a handler's reply after the current reactor turn."""
+        """Pass on a call or a handler's reply together with others that follow."""
         if self._add(item):
-            self._transport.call_later(0, self._take_turn)
+            self._driver.call_soon(self._turns.start)
 
     def submit_from_thread(self, item: Submission, *, may_block: bool = False) -> None:
         """
@@ -124,7 +127,7 @@ class RequestService:
         that has interrupted the call which was about to do so.
         """
         if self._add(item) or may_block:
-            self._transport.reactor.callFromThread(self._take_turn)
+            self._transport.reactor.callFromThread(self._turns.start)
 
     def _add(self, item: Submission) -> bool:
         """Queue an item, and return whether the caller must schedule a turn."""
@@ -136,11 +139,11 @@ class RequestService:
         self._is_turn_due = True
         return not was_due
 
-    def _take_turn(self) -> None:
+    def _take_turn(self) -> bool:
         # Clear the flag first, or an item that arrives after the loop would be missed.
         self._is_turn_due = False
         if self._is_closed:
-            return
+            return False
         items: list[Submission] = []
         for _ in range(min(len(self._submitted), MAX_SUBMISSIONS_PER_TURN)):
             item = self._submitted.popleft()
@@ -149,11 +152,9 @@ class RequestService:
             elif type(item) is CancelCall:
                 self._waiting.discard(item.token)
             items.append(item)
-        if len(items) == MAX_SUBMISSIONS_PER_TURN:
-            self._is_turn_due = True
-            self._transport.call_later(0, self._take_turn)
         if items:
             self._driver.feed(Submitted(items))
+        return bool(self._submitted)
 
     def _finish(self, finished: CallsFinished) -> None:
         for result in finished.results:

@@ -17,7 +17,7 @@ def perform_transfer_effects(driver: Driver, manager: TransferManager) -> None:
             events.DialTransfer: lambda dial: manager.dial(dial.peer, dial.address),
             events.TrustTransfer: lambda trust: manager.trust(trust.connection),
             events.SendTransferFrame: lambda send: manager.write(
-                send.connection, send.frame
+                send.connection, send.frame, send.ack
             ),
             events.EndTransfer: lambda end: manager.end(end.connection, end.reason),
         }

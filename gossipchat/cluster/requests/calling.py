@@ -12,7 +12,7 @@ fully written, unless the target then refuses it. Every rule follows from that:
 - A target that does not own a call's key turns it back. The call then starts over.
 """
 
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from functools import lru_cache
@@ -34,6 +34,7 @@ from gossipchat.cluster.requests.candidates import Candidates
 from gossipchat.cluster.requests.events import Call, CallResult, Tags
 from gossipchat.cluster.requests.key_gate import KeyGate
 from gossipchat.cluster.requests.messages import (
+    MAX_EAGER_BYTES,
     MAX_INLINE_BYTES,
     MAX_REASON_BYTES,
     PART_BYTES,
@@ -149,7 +150,7 @@ class Attempt:
         self.session: RequestSession | None = None
         self.offset = 0
         """The bytes sent so far, and then the bytes of the reply that are missing."""
-        self.parts: list[bytes] = []
+        self.parts: list[bytes | memoryview] = []
 
     def take(self, now: float) -> Item | None:
         """Return the next item of the request."""
@@ -161,6 +162,7 @@ class Attempt:
             size = len(payload) + len(call.key or b"") + len(tags)
             is_inline = size <= MAX_INLINE_BYTES
             self.stage = _Stage.WRITTEN if is_inline else _Stage.ANNOUNCED
+            is_eager = not is_inline and self._upload_eagerly()
             return Request(
                 id=self.id,
                 name=call.name,
@@ -170,6 +172,7 @@ class Attempt:
                 key=call.key,
                 tags=tags,
                 is_fallback=self.is_fallback,
+                is_eager=is_eager,
             )
         if self.stage is not _Stage.UPLOADING:
             return None
@@ -177,7 +180,22 @@ class Attempt:
         self.offset += PART_BYTES
         if self.offset >= len(payload):
             self.stage = _Stage.WRITTEN
-        return RequestPart(self.id, start, payload[start : self.offset])
+        return RequestPart(self.id, start, memoryview(payload)[start : self.offset])
+
+    def upload(self, session: RequestSession) -> None:
+        """Start sending the parts of the payload."""
+        self.stage = _Stage.UPLOADING
+        session.send_large(self)
+
+    def _upload_eagerly(self) -> bool:
+        session = self.session
+        if not (session and session.path and session.path.takes_eager_requests):
+            return False
+        # After any setback, the target must first confirm that it has room.
+        if self.pending.problem or len(self.pending.call.payload) > MAX_EAGER_BYTES:
+            return False
+        self.upload(session)
+        return True
 
 
 class Calling:
@@ -203,7 +221,7 @@ class Calling:
         members: MemberList,
         transfers: Transfers,
         session_on: Callable[[TransferPath | None], RequestSession],
-        counts: Counter[str],
+        counts: defaultdict[str, int],
         rng: Random,
     ) -> None:
         self.results: list[CallResult] = []
@@ -599,8 +617,7 @@ class Calling:
             return
         if isinstance(item, Proceed):
             if attempt.stage is _Stage.ANNOUNCED:
-                attempt.stage = _Stage.UPLOADING
-                session.send_large(attempt)
+                attempt.upload(session)
         elif isinstance(item, RequestReply) and item.outcome is not RequestOutcome.OK:
             self._handle_bad_news(attempt, item, now)
         elif attempt.stage is _Stage.WRITTEN:
@@ -637,6 +654,8 @@ class Calling:
         elif reply.outcome is RequestOutcome.EXPIRED:
             # After a stall, the target has to assume that the request has waited long.
             self._start_over(attempt, "could not start it in time", now)
+        elif reply.outcome is RequestOutcome.NO_ROOM:
+            self._start_over(attempt, "had no room for it", now)
         elif reply.outcome is RequestOutcome.TURNED_BACK:
             owner = NodeName(reply.data.decode(errors="surrogateescape"))
             self.gate.share(attempt.name, owner)

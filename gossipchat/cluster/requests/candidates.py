@@ -1,6 +1,5 @@
 """Choose the member that a request goes to."""
 
-from collections import Counter
 from collections.abc import Callable, Container
 from random import Random
 
@@ -51,7 +50,7 @@ class Candidates:
     ) -> None:
         self.is_draining = False
         self._is_blocked = is_blocked
-        self._in_flight: Counter[AuthorKey | None] = Counter()
+        self._in_flight: dict[AuthorKey | None, int] = {}
         self._busy_until = BoundedDict[AuthorKey | None, float]()
         self._members = members
         self._rng = rng
@@ -77,7 +76,7 @@ class Candidates:
 
     def add_request(self, key: AuthorKey) -> None:
         """Count a request toward a member's load."""
-        self._in_flight[key] += 1
+        self._in_flight[key] = self._in_flight.get(key, 0) + 1
 
     def remove_request(self, key: AuthorKey) -> None:
         """Undo ``add_request``."""
@@ -182,6 +181,9 @@ class Candidates:
         return _highest(tier, call.key)
 
     def _least_loaded(self, members: list[ListedMember], now: float) -> ListedMember:
+        if len(members) == 1:
+            return members[0]
+
         def load(member: ListedMember) -> int:
             is_busy = self._busy_until.get(member.key, now) > now
             return self._in_flight.get(member.key, 0) + is_busy

@@ -65,6 +65,8 @@ class KeyGate:
 
     def take_effects(self) -> list[ShareRecords]:
         """Return the records to share."""
+        if not self._to_share:
+            return []
         effects = [ShareRecords(to, (*about,)) for to, about in self._to_share.items()]
         self._to_share.clear()
         return effects

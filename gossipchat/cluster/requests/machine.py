@@ -1,6 +1,6 @@
 """The state machine for requests, which connects callers and handlers to the paths."""
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 from math import inf
 from random import Random
@@ -73,7 +73,7 @@ class Requests:
         self._earliest_arrival = earliest_arrival
         self._members = members
         self._transfers = transfers
-        self._counts: Counter[str] = Counter()
+        self._counts: defaultdict[str, int] = defaultdict(int)
         self._sessions: dict[TransferPath | None, RequestSession] = {}
         self._sessions_with_output: dict[RequestSession, None] = {}
         self._calling = Calling(members, transfers, self._session_on, self._counts, rng)
@@ -235,9 +235,7 @@ class Requests:
 
     def _take_effects(self, now: float) -> list[Effect]:
         calling = self._calling
-        effects: list[Effect] = [Count(*count) for count in self._counts.items()]
-        self._counts.clear()
-        effects += self.gate.take_effects()
+        effects: list[Effect] = [*self.gate.take_effects()]
         if self._sessions or calling or not self.serving.is_idle:
             due_at = min(now + TICK_INTERVAL, calling.next_deadline)
             due_at = max(due_at, self._ticked_at + MIN_TICK_INTERVAL, now)
@@ -248,6 +246,9 @@ class Requests:
             self._needs_flush = False
             calling.needs_flush = False
             effects.append(paths.Flush())
+        # The driver should write first, because the other member is waiting for that.
+        while self._counts:
+            effects.append(Count(*self._counts.popitem()))
         if self.serving.tasks:
             effects.append(events.RunTasks(self.serving.tasks))
             self.serving.tasks = []

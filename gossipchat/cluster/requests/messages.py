@@ -2,7 +2,8 @@
 The items that a caller and its target exchange, in batches on one path.
 
 A small request or reply is one item. The caller only announces a large request, and
-sends its parts once the target has reserved the memory for it.
+sends its parts once the target has reserved the memory for it. One of medium size is
+first tried *eagerly*, without that round trip.
 """
 
 from enum import IntEnum
@@ -34,6 +35,9 @@ MAX_INLINE_BYTES = 32_000
 """Maximum size of a payload that is sent without waiting for ``Proceed``, together with
 its key and tags."""
 
+MAX_EAGER_BYTES = 512 << 10
+"""Maximum size of a payload whose parts may follow its announcement at once."""
+
 PART_BYTES = 65_536
 """Size of the parts of a larger payload. Each is a batch of its own."""
 
@@ -61,6 +65,8 @@ class RequestOutcome(IntEnum):
     TURNED_BACK = 6
     """The target does not own the request's key. The data names the member that does.
     Earlier releases send no key, and so never get this."""
+    NO_ROOM = 7
+    """The target has discarded an eager request, which must be announced instead."""
 
 
 class _Item(Struct, frozen=True, array_like=True, gc=False):
@@ -80,6 +86,8 @@ class Request(_Item, frozen=True, gc=False, tag=0, omit_defaults=True):
     """The tags that the key's owner must have, encoded like those of a member."""
     is_fallback: bool = False
     """Whether the key's owner has failed the caller, so that any member may run it."""
+    is_eager: bool = False
+    """Whether the parts follow without waiting for ``Proceed``."""
 
 
 class Proceed(_Item, frozen=True, gc=False, tag=1):
@@ -90,7 +98,7 @@ class RequestPart(_Item, frozen=True, gc=False, tag=2):
     """A part of a request's payload."""
 
     offset: _Size
-    data: bytes
+    data: memoryview
 
 
 class RequestReply(_Item, frozen=True, gc=False, tag=3):
@@ -105,7 +113,7 @@ class ReplyPart(_Item, frozen=True, gc=False, tag=4):
     """A further part of a reply."""
 
     offset: _Size
-    data: bytes
+    data: memoryview
 
 
 class Cancel(_Item, frozen=True, gc=False, tag=5):

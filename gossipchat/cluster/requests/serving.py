@@ -13,7 +13,7 @@ A request whose key is not ready here is *parked* outside the queue, so that it 
 no other key.
 """
 
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import lru_cache
@@ -176,7 +176,7 @@ class _Job:
         self.key_bytes = 0
         self.owned_key: tuple[bytes, Tags] | None = None
         """The key and tags, if the job may start only on their owner."""
-        self.parts: list[bytes] = []
+        self.parts: list[bytes | memoryview] = []
         self.offset = 0
         """The bytes received so far, and then the bytes of the reply that were sent."""
 
@@ -187,9 +187,12 @@ class _Job:
 
     def charge(self, *, request: int = 0, reply: int = 0) -> None:
         """Count bytes toward the limits, or release them if the number is negative."""
-        for account in (self.queue, self.share):
-            account.request_bytes += request
-            account.reply_bytes += reply
+        queue = self.queue
+        share = self.share
+        queue.request_bytes += request
+        share.request_bytes += request
+        queue.reply_bytes += reply
+        share.reply_bytes += reply
 
     def take(self, now: float) -> Item | None:
         """Return the next item of the reply."""
@@ -197,13 +200,12 @@ class _Job:
             return None
         start = self.offset
         self.offset += PART_BYTES
-        size = len(self.reply)
-        data = self.reply[start : self.offset]
-        if self.offset >= size:
+        reply = self.reply
+        if self.offset >= len(reply):
             self.on_sent(self)
-        if start == 0:
-            return RequestReply(self.id, RequestOutcome.OK, size, data)
-        return ReplyPart(self.id, start, data)
+        if start:
+            return ReplyPart(self.id, start, memoryview(reply)[start : self.offset])
+        return RequestReply(self.id, RequestOutcome.OK, len(reply), reply[:PART_BYTES])
 
 
 class Serving:
@@ -222,7 +224,7 @@ class Serving:
         running_keys: The number of running handlers for each key and tags.
     """
 
-    def __init__(self, counts: Counter[str], gate: KeyGate) -> None:
+    def __init__(self, counts: defaultdict[str, int], gate: KeyGate) -> None:
         self.concurrency: Concurrency = lambda name: None
         self.has_handover = False
         self.tasks: list[Task] = []
@@ -328,8 +330,7 @@ class Serving:
             # The requests of the waiting handlers may be what fills the queue.
             self._admit(job)
         else:
-            job.share.announced[job] = None
-            job.queue.turns.setdefault(job.share)
+            self._expect_parts(job, session, is_eager=request.is_eager)
 
     def queue_query(self, query: QueryReceived, now: float) -> None:
         """Queue a Serf query. Whoever runs its task sends the response."""
@@ -399,6 +400,20 @@ class Serving:
         job.charge(request=job.size)
         if job.session is not None:
             job.session.send_notice(Proceed(job.id))
+
+    def _expect_parts(
+        self, job: _Job, session: RequestSession, *, is_eager: bool
+    ) -> None:
+        if not is_eager:
+            job.share.announced[job] = None
+            job.queue.turns.setdefault(job.share)
+            return
+        has_room = job.queue.has_room(job.share, job.size, MAX_LARGE_BYTES)
+        job.stage = _Stage.UPLOADING
+        job.charge(request=job.size)
+        if job.share.announced or not has_room:
+            session.send_notice(RequestReply(job.id, RequestOutcome.NO_ROOM, 0, b""))
+            self._end(job)
 
     def _collect(self, job: _Job, part: RequestPart, now: float) -> None:
         expected = min(PART_BYTES, job.size - job.offset)

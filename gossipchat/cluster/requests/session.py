@@ -111,8 +111,6 @@ class RequestSession:
 
 
 def _content_bytes(item: Item) -> int:
-    if isinstance(item, Proceed | Cancel):
-        return 0
     if isinstance(item, Request):
         return len(item.data) + 4 * len(item.name) + key_bytes(item)
-    return len(item.data)
+    return 0 if isinstance(item, (Proceed, Cancel)) else len(item.data)

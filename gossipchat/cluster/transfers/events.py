@@ -11,7 +11,7 @@ from gossipchat.cluster import effects as shared
 from gossipchat.cluster.membership.events import MemberSilent
 from gossipchat.cluster.transfers.path import TransferPath
 from gossipchat.cluster.wire.datagrams import SendDatagram
-from gossipchat.cluster.wire.frames import Frame
+from gossipchat.cluster.wire.frames import Frame, SegmentAck
 
 # --- The transport --------------------------------------------------------------------
 
@@ -36,6 +36,8 @@ class SendTransferFrame(Struct, frozen=True):
 
     connection: int
     frame: Frame
+    ack: SegmentAck | None = None
+    """Precedes the frame in the same write."""
 
 
 class EndTransfer(Struct, frozen=True):

@@ -119,7 +119,7 @@ TRIAL_BYTES = 16_384
 IDLE = "idle"
 """The reason for closing a connection that is not held. See ``PathLost.was_idle``."""
 
-GREETING = encode_message(PathReady(carries_requests=True))
+GREETING = encode_message(PathReady(carries_requests=True, takes_eager_requests=True))
 
 Input = events.Event | TimerFired | DatagramMessage | MembersChanged | DevicesChanged
 
@@ -181,7 +181,7 @@ class Transfers:
         """Return the size of the queued messages."""
         usage = MemoryUsage(
             name="transfer_queues",
-            used=self._backlog(),
+            used=self._sender.backlog(),
             limit=MAX_BACKLOG_BYTES,
             overflows=self._overflows,
         )
@@ -189,11 +189,16 @@ class Transfers:
 
     def handle(self, event: Input, now: float) -> list[Effect]:
         """Process one event, and return the effects to carry out in order."""
+        if type(event) is events.Flush:
+            return self._flush(now, has_progressed=False)
+        if type(event) is not events.TransferFramesReceived:
+            self._observe(event, now)
+        elif connection := self._connections.get(event.connection):
+            self._handle_frames(connection, event, now)
+        return self._flush(now, has_progressed=True)
+
+    def _observe(self, event: Input, now: float) -> None:
         match event:
-            case events.Flush():
-                pass
-            case events.TransferFramesReceived(number) if number in self._connections:
-                self._handle_frames(self._connections[number], event, now)
             case events.TransferOpened():
                 self._handle_opened(event, now)
             case events.TransferEnded(number) if number in self._connections:
@@ -202,12 +207,6 @@ class Transfers:
             case events.TransferDialFailed(peer):
                 was_declined = event.was_declined
                 self._searches.handle_failed_dial(peer, now, was_declined=was_declined)
-            case _:
-                self._observe(event, now)
-        return self._flush(now, has_progressed=type(event) is not events.Flush)
-
-    def _observe(self, event: Input, now: float) -> None:
-        match event:
             case TimerFired(_Tick()):
                 self._tick(now)
             case TimerFired(PauseEnded()):
@@ -535,6 +534,7 @@ class Transfers:
         self, connection: PacedConnection, now: float, *, was_idle: bool = False
     ) -> None:
         del self._connections[connection.number]
+        self._sender.forget(connection)
         self._lose(self._own_paths.pop(connection.number), was_idle=was_idle)
         for path in list(self._relayed.values()):
             if path.connection == connection.number:
@@ -571,7 +571,7 @@ class Transfers:
         if queued >= min(connection.window.size, MAX_REQUEST_BACKLOG):
             return False
         # An overflow would lose requests. The paths with a queue yield to the others.
-        return self._backlog() < MAX_BACKLOG_BYTES * (0.5 if queued else 0.9)
+        return self._sender.backlog() < MAX_BACKLOG_BYTES * (0.5 if queued else 0.9)
 
     def _probe(self, path: TransferPath, now: float, padding: bytes = b"") -> None:
         path.probed_at = now
@@ -597,12 +597,9 @@ class Transfers:
     def _enqueue(self, number: int, lane: Hashable, data: bytes, now: float) -> None:
         connection = self._connections[number]
         connection.used_at = now
-        connection.enqueue(lane, data)
-        if self._backlog() > MAX_BACKLOG_BYTES:
+        self._sender.enqueue(connection, lane, data)
+        if self._sender.backlog() > MAX_BACKLOG_BYTES:
             self._drop_longest_lane(now)
-
-    def _backlog(self) -> int:
-        return sum([connection.backlog for connection in self._connections.values()])
 
     def _drop_longest_lane(self, now: float) -> None:
         """
@@ -647,6 +644,10 @@ class Transfers:
         except DecodeError:
             self._effects.append(Count("dropped.transfer_malformed"))
             self._close(connection, "error", now)
+        # An ack for each small request would double the writes and the wakeups. The
+        # smallest window leaves the sender room for another segment until the tick.
+        if connection.owed_bytes >= MIN_SEGMENT_BYTES and path.is_open:
+            self._send_ack(connection)
 
     def _handle_segment(
         self,
@@ -659,10 +660,7 @@ class Transfers:
         connection.owed_token = segment.token
         connection.owed_bytes += sum(map(len, segment.parts)) + MESSAGE_OVERHEAD
         messages = connection.reassemble(segment)
-        # An ack for each small request would double the writes and the wakeups. The
-        # smallest window leaves the sender room for another segment until the tick.
-        is_request = len(messages) == 1 and type_of(messages[0]) == REQUESTS_TYPE
-        if not is_request or connection.owed_bytes >= MIN_SEGMENT_BYTES:
+        if not messages or type_of(messages[0]) != REQUESTS_TYPE:
             self._send_ack(connection)
         if path.peer not in self._direct:
             # Both sides dialed at once, and the connection that we were using has
@@ -674,11 +672,8 @@ class Transfers:
             self._handle_message(path, data, now)
 
     def _send_ack(self, connection: PacedConnection) -> None:
-        if connection.owed_token is not None:
-            ack = SegmentAck(token=connection.owed_token)
+        if ack := connection.take_ack():
             self._effects.append(SendTransferFrame(connection.number, ack))
-            connection.owed_token = None
-            connection.owed_bytes = 0
 
     def _handle_message(self, path: TransferPath, data: bytes, now: float) -> None:
         if not path.is_open:
@@ -723,6 +718,7 @@ class Transfers:
 
     def _handle_greeting(self, path: TransferPath, greeting: PathReady) -> None:
         path.carries_requests = greeting.carries_requests
+        path.takes_eager_requests = greeting.takes_eager_requests
         self._for_requests.append(events.PathUsable(path))
 
     # --- Relays -----------------------------------------------------------------------

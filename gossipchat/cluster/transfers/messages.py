@@ -37,6 +37,8 @@ class PathReady(TransferMessage, frozen=True, tag=4):
 
     carries_requests: bool = False
     """Release 1.0.0 does not send this field, and drops it as a relay."""
+    takes_eager_requests: bool = False
+    """Releases before 1.2.0 do not send this field. See ``Request.is_eager``."""
 
 
 class RelayedMessage(TransferMessage, frozen=True, tag=5):

@@ -26,6 +26,7 @@ class TransferPath(Struct, eq=False, kw_only=True):
     is_open: bool = True
     carries_requests: bool | None = None
     """Whether the peer and the relay both know requests, or None until the greeting."""
+    takes_eager_requests: bool = False
     is_held: bool = False
     """Whether requests are in progress, so that the path must not be closed as idle."""
     sent_bytes: int = 0

@@ -21,7 +21,10 @@ from collections import deque
 from collections.abc import Collection, Hashable
 from hashlib import blake2s
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey
@@ -32,6 +35,7 @@ from gossipchat.cluster.wire.frames import (
     MAX_SEGMENT_BYTES,
     MAX_SEGMENT_PARTS,
     NONCE_BYTES,
+    SegmentAck,
     TransferSegment,
 )
 
@@ -58,6 +62,10 @@ MIN_SEGMENT_BYTES = 2048
 """Blocks are sent in segments as small as this, because a whole block would occupy a
 slow uplink for longer than ``TARGET_DELAY``."""
 
+EARLY_ACK_BYTES = MIN_SEGMENT_BYTES * 3 // 4
+"""Received bytes from which their ack goes along with a segment. It would soon need a
+write of its own, and wake the peer."""
+
 MAX_UNACKED_SEGMENTS = 256
 
 CALIBRATION_PAUSE = 3 * TARGET_DELAY
@@ -75,6 +83,8 @@ CALIBRATION_INTERVAL = 60.0
 MESSAGE_OVERHEAD = 64
 """Bytes of memory that a queued message uses in addition to its contents."""
 
+_backlog_of = attrgetter("backlog")
+
 
 class PauseEnded(NamedTuple):
     """
@@ -85,7 +95,7 @@ class PauseEnded(NamedTuple):
     """
 
 
-class _SentSegment(NamedTuple):
+class _SentSegment(Struct, gc=False):
     token: bytes
     size: int
     sent_at: float
@@ -262,6 +272,13 @@ class PacedConnection:
                 return
         raise DecodeError("ack", token, "the token of an unacknowledged segment")
 
+    def take_ack(self) -> SegmentAck | None:
+        """Return the ack for all the segments received, unless it has been sent."""
+        token = self.owed_token
+        self.owed_token = None
+        self.owed_bytes = 0
+        return None if token is None else SegmentAck(token=token)
+
     def reassemble(self, segment: TransferSegment) -> list[bytes]:
         """
         Return the encoded messages that a received segment completes.
@@ -320,31 +337,50 @@ class SegmentSender:
 
     def __init__(self, connections: Collection[PacedConnection], secret: bytes) -> None:
         self._connections = connections
+        self._ready: dict[PacedConnection, None] = {}
+        """The connections that may have output."""
         self._secret = secret
         self._segment_count = 0
         self._is_paused = False
         self._paused_at = -inf
         self._aged_at = -inf
 
+    def enqueue(self, connection: PacedConnection, lane: Hashable, data: bytes) -> None:
+        """Queue a message for ``send``."""
+        connection.enqueue(lane, data)
+        self._ready[connection] = None
+
+    def forget(self, connection: PacedConnection) -> None:
+        """Send nothing more on a connection that has closed."""
+        self._ready.pop(connection, None)
+
+    def backlog(self) -> int:
+        """Return the memory that all queued messages use."""
+        return sum(map(_backlog_of, self._ready))
+
     def send(self, now: float) -> list[Effect]:
         """Send as much queued data as each connection's congestion window allows."""
-        ready = [item for item in self._connections if item.has_output]
-        if not ready:
-            return []
         effects: list[Effect] = []
-        if not self._is_paused and self._needs_pause(ready, now):
+        if self._ready and now >= self._aged_at + CALIBRATION_INTERVAL:
+            self._aged_at = now
+            for connection in self._connections:
+                connection.window.age()
+        busy = []
+        for connection in list(self._ready):
+            if connection.is_quiet:
+                # A greeting or a small request fills no queue, and must not wait.
+                effects += self._send_segments(connection, MAX_WINDOW, now)
+            else:
+                busy.append(connection)
+        if busy and not self._is_paused and self._needs_pause(busy, now):
             self._is_paused = True
             self._paused_at = now
             effects.append(StartTimer(PauseEnded(), CALIBRATION_PAUSE))
-        if self._is_paused:
-            # A greeting or a small request fills no queue, and must not wait.
-            ready = [item for item in ready if item.is_quiet]
-
-        sending = sum(item.in_flight >= MIN_WINDOW for item in self._connections)
-        max_window = MAX_TOTAL_WINDOW // max(1, sending)
-        for connection in ready:
-            while size := connection.next_segment_size(max_window):
-                effects.append(self._send_segment(connection, size, now))
+        if busy and not self._is_paused:
+            sending = sum(item.in_flight >= MIN_WINDOW for item in self._connections)
+            max_window = MAX_TOTAL_WINDOW // max(1, sending)
+            for connection in busy:
+                effects += self._send_segments(connection, max_window, now)
         return effects
 
     def end_pause(self, now: float) -> list[Effect]:
@@ -356,7 +392,7 @@ class SegmentSender:
         """
         self._is_paused = False
         effects: list[Effect] = []
-        for connection in self._connections:
+        for connection in self._ready:
             if connection.has_output:
                 connection.window.is_calibrated = True
             if connection.next_segment_size(MAX_WINDOW):
@@ -364,10 +400,6 @@ class SegmentSender:
         return effects
 
     def _needs_pause(self, ready: list[PacedConnection], now: float) -> bool:
-        if now >= self._aged_at + CALIBRATION_INTERVAL:
-            self._aged_at = now
-            for connection in self._connections:
-                connection.window.age()
         uncalibrated = [
             connection
             for connection in ready
@@ -382,6 +414,18 @@ class SegmentSender:
             return False
         return now >= self._paused_at + MIN_PAUSE_INTERVAL
 
+    def _send_segments(
+        self, connection: PacedConnection, max_window: int, now: float
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        while connection.has_output:
+            size = connection.next_segment_size(max_window)
+            if not size:
+                return effects
+            effects.append(self._send_segment(connection, size, now))
+        del self._ready[connection]
+        return effects
+
     def _send_segment(
         self, connection: PacedConnection, size: int, now: float
     ) -> SendTransferFrame:
@@ -389,4 +433,6 @@ class SegmentSender:
         counter = self._segment_count.to_bytes(8)
         token = blake2s(counter, key=self._secret, digest_size=NONCE_BYTES).digest()
         segment = connection.take_segment(size, token, now)
-        return SendTransferFrame(connection.number, segment)
+        is_ack_due = connection.owed_bytes >= EARLY_ACK_BYTES
+        ack = connection.take_ack() if is_ack_due else None
+        return SendTransferFrame(connection.number, segment, ack)

@@ -830,11 +830,17 @@ def classes_by_tag(union: object) -> dict[object, Any]:
 
 _CLASSES_BY_TAG = classes_by_tag(Frame)
 
-# Segments carry every request and file. They contain no names, so msgspec alone can
+# These frames carry every request and file. They contain no names, so msgspec alone can
 # handle them, which copies their contents once instead of three or four times.
-_SEGMENT_ENCODER = msgspec.msgpack.Encoder()
-_SEGMENT_DECODER = msgspec.msgpack.Decoder(TransferSegment)
-_SEGMENT_START = _SEGMENT_ENCODER.encode(TransferSegment(token=b"", parts=()))[:2]
+_TransferFrame = TransferSegment | SegmentAck
+_TRANSFER_ENCODER = msgspec.msgpack.Encoder()
+_TRANSFER_DECODER: msgspec.msgpack.Decoder[_TransferFrame] = msgspec.msgpack.Decoder(
+    _TransferFrame
+)
+_TRANSFER_STARTS = tuple(
+    _TRANSFER_ENCODER.encode(frame)[:2]
+    for frame in (TransferSegment(token=b"", parts=()), SegmentAck(token=b""))
+)
 """The header of the array, and the type."""
 
 
@@ -848,8 +854,8 @@ def encode_frame(frame: Frame) -> bytes:
     Raises:
         UsageError: The receiver would reject the frame.
     """
-    if isinstance(frame, TransferSegment) and _is_within_limits(frame):
-        body = _SEGMENT_ENCODER.encode(frame)
+    if isinstance(frame, _TransferFrame) and _is_within_limits(frame):
+        body = _TRANSFER_ENCODER.encode(frame)
     else:
         body = pack_array(frame)
     if len(body) > MAX_FRAME_BYTES:
@@ -894,28 +900,29 @@ def take_frame(buffer: bytearray, limit: int = MAX_FRAME_BYTES) -> Frame | None:
     if len(buffer) < end:
         return None
     try:
-        with memoryview(buffer) as view, view[LENGTH_BYTES:end] as body:
-            if body[:2] == _SEGMENT_START:
-                return _decode_segment(body)
+        with memoryview(buffer)[LENGTH_BYTES:end] as body:
+            if buffer.startswith(_TRANSFER_STARTS, LENGTH_BYTES, end):
+                return _decode_transfer_frame(body)
             return decode_frame(bytes(body))
     finally:
         del buffer[:end]
 
 
-def _is_within_limits(segment: TransferSegment) -> bool:
-    has_token = len(segment.token) == NONCE_BYTES
-    return has_token and len(segment.parts) <= MAX_SEGMENT_PARTS and segment.is_valid()
+def _is_within_limits(frame: _TransferFrame) -> bool:
+    if isinstance(frame, TransferSegment) and len(frame.parts) > MAX_SEGMENT_PARTS:
+        return False
+    return len(frame.token) == NONCE_BYTES and frame.is_valid()
 
 
-def _decode_segment(body: memoryview) -> TransferSegment:
+def _decode_transfer_frame(body: memoryview) -> _TransferFrame:
     try:
-        segment = _SEGMENT_DECODER.decode(body)
+        frame = _TRANSFER_DECODER.decode(body)
     except (msgspec.DecodeError, UnicodeError) as exc:
-        raise DecodeError("TransferSegment", str(exc), "valid fields") from None
-    if not segment.is_valid():
+        raise DecodeError("transfer frame", str(exc), "valid fields") from None
+    if not frame.is_valid():
         expected = f"at most {MAX_SEGMENT_BYTES} bytes of parts"
         raise DecodeError("TransferSegment", f"{len(body)} bytes", expected)
-    return segment
+    return frame
 
 
 def pack_array(message: Struct, *header: object) -> bytes:

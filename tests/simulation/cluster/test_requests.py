@@ -1,11 +1,14 @@
 """Test where requests go, and how they end, in simulated clusters."""
 
 from collections.abc import Hashable
+from contextlib import suppress
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.base.errors import (
+    DecodeError,
     RefusedError,
     RemoteError,
     RequestLostError,
@@ -13,12 +16,25 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.memory import MIB
 from gossipchat.cluster.requests.events import CancelCall
-from gossipchat.cluster.requests.messages import MAX_PAYLOAD_BYTES, RequestOutcome
+from gossipchat.cluster.requests.messages import (
+    MAX_EAGER_BYTES,
+    MAX_PAYLOAD_BYTES,
+    Item,
+    Proceed,
+    RequestOutcome,
+    decode_batch,
+)
 from gossipchat.cluster.requests.serving import MAX_LARGE_BYTES, MAX_REQUEST_BYTES
-from gossipchat.cluster.transfers.events import TrustTransfer
-from gossipchat.cluster.transfers.machine import IDLE, IDLE_TIMEOUT, RELAY_WINDOW
+from gossipchat.cluster.transfers.events import SendTransferFrame, TrustTransfer
+from gossipchat.cluster.transfers.machine import (
+    GREETING,
+    IDLE,
+    IDLE_TIMEOUT,
+    RELAY_WINDOW,
+    Transfers,
+)
 from gossipchat.cluster.transfers.messages import PathReady, encode_message
-from gossipchat.cluster.wire.frames import Frame, TransferSegment
+from gossipchat.cluster.wire.frames import Frame, SegmentAck, TransferSegment
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.request_scenarios import RequestScenario
 from testbed.simulator.requests import Handler
@@ -41,7 +57,67 @@ def used_bytes(node: SimulatedNode, table: str) -> int:
 # --- Targets --------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("size", [0, 32_000, 32_001, 65_536, 65_537, MAX_PAYLOAD_BYTES])
+SIZES = [0, 32_000, 32_001, 65_536, 65_537, MAX_EAGER_BYTES + 1, MAX_PAYLOAD_BYTES]
+
+
+def record_items(fleet: Fleet, greeting: bytes = GREETING) -> list[Item]:
+    """Collect the items that fit in a segment, and replace the workers' greeting."""
+    items: list[Item] = []
+
+    def record(source: str, target: str, frame: Frame) -> Frame:
+        if not isinstance(frame, TransferSegment):
+            return frame
+        for part in frame.parts:
+            with suppress(DecodeError):
+                items.extend(decode_batch(part).items)
+        parts = [greeting if part == GREETING else part for part in frame.parts]
+        return replace(frame, parts=tuple(parts))
+
+    fleet.cluster.links.tamper = record
+    return items
+
+
+@pytest.mark.parametrize(
+    ("size", "is_old", "waits"),
+    [(MAX_EAGER_BYTES, False, 0), (MAX_EAGER_BYTES + 1, False, 1), (40_000, True, 1)],
+)
+def test_medium_request_does_not_wait_for_permission_unless_its_target_is_old(
+    size: int, is_old: bool, waits: int
+) -> None:
+    fleet = Fleet(workers=1)
+    old_greeting = encode_message(PathReady(carries_requests=True))
+    items = record_items(fleet, old_greeting if is_old else GREETING)
+
+    assert fleet.ask(bytes(size)) == bytes(size)
+    assert [type(item) for item in items].count(Proceed) == waits
+
+
+def test_acks_of_steady_requests_need_no_writes_of_their_own(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    writes: list[SendTransferFrame] = []
+    handle = Transfers.handle
+
+    def record(*args: Any) -> list[Any]:
+        effects = handle(*args)
+        writes.extend(each for each in effects if isinstance(each, SendTransferFrame))
+        return effects
+
+    monkeypatch.setattr(Transfers, "handle", record)
+    fleet = Fleet(workers=1)
+    fleet.ask()
+    writes.clear()
+
+    for _ in range(100):
+        token = fleet.send(bytes(200))
+        while token not in fleet.caller.requests.results:
+            fleet.cluster.run(0.001)
+
+    assert sum(isinstance(each.frame, SegmentAck) for each in writes) <= 4
+    assert sum(each.ack is not None for each in writes) >= 10
+
+
+@pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("is_local", [False, True])
 def test_payload_and_reply_of_any_size_arrive_whole(size: int, is_local: bool) -> None:
     fleet = Fleet(workers=1)
@@ -323,18 +399,20 @@ def test_long_handler_keeps_its_path_through_a_relay_without_chat() -> None:
 # --- Memory ---------------------------------------------------------------------------
 
 
-def test_flood_of_large_requests_waits_at_the_caller() -> None:
+@pytest.mark.parametrize("size", [MAX_EAGER_BYTES, MAX_PAYLOAD_BYTES])
+def test_flood_of_large_requests_waits_at_the_caller(size: int) -> None:
     fleet = Fleet(
         workers=1, handler=Handler(lambda task: (RequestOutcome.OK, b""), 0.5, 100)
     )
-    payload = bytes(MAX_PAYLOAD_BYTES)
-    tokens = [fleet.send(payload, timeout=100) for _ in range(20)]
+    payload = bytes(size)
+    tokens = [fleet.send(payload, timeout=100) for _ in range(80 * MIB // size)]
     peak = 0
     while len(fleet.caller.requests.results) < len(tokens):
         fleet.cluster.run(0.05)
         peak = max(peak, used_bytes(fleet.workers[0], "request_queue"))
 
     assert {fleet.wait(token) for token in tokens} == {b""}
+    assert len(fleet.runs()) == len(tokens)
     assert MAX_LARGE_BYTES / 2 < peak <= MAX_LARGE_BYTES
     assert count_suspicions(fleet.cluster) == 0
 

@@ -103,6 +103,26 @@ class Screen(ABC):
         self._phase = _Phase.READING
         self._unread = bytearray()
         self._partial_message = bytearray()
+        self._handshake_bytes = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no input is being held back."""
+        return not self._unread
+
+    def limit(self, data: bytes, is_handshaking: Callable[[], bool]) -> Iterator[bytes]:
+        """Like ``admit``, but also refuse a handshake that is too large."""
+        if is_handshaking():
+            # One read can contain the end of the handshake and much more.
+            allowed = data[: MAX_HANDSHAKE_BYTES - self._handshake_bytes]
+            data = data[len(allowed) :]
+            self._handshake_bytes += len(allowed)
+            yield from self.admit(allowed)
+        if data and is_handshaking():
+            size = self._handshake_bytes + len(data)
+            raise DecodeError("TLS size", size, f"at most {MAX_HANDSHAKE_BYTES}")
+        if data:
+            yield from self.admit(data)
 
     @abstractmethod
     def admit(self, data: bytes) -> Iterator[bytes]:
@@ -214,9 +234,6 @@ class LinkScreen(Screen):
 
     def admit(self, data: bytes) -> Iterator[bytes]:
         """Yield a stranger's input in checked pieces, and a member's as it is."""
-        if not self._is_stranger() and not self._unread:
-            yield data
-            return
         self._unread += data
         while self._is_stranger() and (piece := self._take_piece()):
             yield piece

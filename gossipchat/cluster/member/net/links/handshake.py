@@ -10,8 +10,6 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from OpenSSL import SSL, crypto
-from twisted.internet.interfaces import IOpenSSLContextFactory
-from zope.interface import implementer
 
 from gossipchat.base.errors import DecodeError, PeerError, short_repr
 from gossipchat.base.types import Address, AuthorKey, NodeName
@@ -172,21 +170,15 @@ class LinkHandshake:
         return PeerError(f"{self._address} {problem}")
 
 
-@implementer(IOpenSSLContextFactory)
-class SharedTlsContext:
+def make_link_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
     """
-    Give Twisted the one TLS context that all of a node's links share.
+    Create the one TLS context that all of a node's links share.
 
     The application data of each connection must be its ``LinkScreen``.
     """
-
-    def __init__(self, key: ed25519.Ed25519PrivateKey) -> None:
-        self._context = make_tls_context(key)
-        self._context.set_keylog_callback(_give_secret_to_screen)
-
-    def getContext(self) -> SSL.Context:  # noqa: N802
-        """Return the context."""
-        return self._context
+    context = make_tls_context(key)
+    context.set_keylog_callback(_give_secret_to_screen)
+    return context
 
 
 def cluster_keys(net: NetContext) -> tuple[bytes, ...]:

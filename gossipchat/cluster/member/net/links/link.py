@@ -9,12 +9,11 @@ from contextlib import suppress
 from math import inf
 from typing import Any, Protocol
 
+from OpenSSL import SSL
 from twisted.internet import error
-from twisted.internet.interfaces import IConnector, IHandshakeListener, IPushProducer
+from twisted.internet.interfaces import IConnector
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
-from zope.interface import implementer
 
 from gossipchat.base.errors import (
     DecodeError,
@@ -37,17 +36,12 @@ from gossipchat.cluster.member.net.delivery import (
     KernelMonitor,
 )
 from gossipchat.cluster.member.net.links.clocks import ClockComparison
-from gossipchat.cluster.member.net.links.handshake import (
-    LinkHandshake,
-    SharedTlsContext,
-)
+from gossipchat.cluster.member.net.links.encryption import LinkTls
+from gossipchat.cluster.member.net.links.handshake import LinkHandshake
 from gossipchat.cluster.member.net.proxy import ConnectionRace
-from gossipchat.cluster.member.net.tls import LimitedTLSProtocol
-from gossipchat.cluster.member.net.tls_screen import LinkScreen
 from gossipchat.cluster.member.net.trust import TrustRefusal
 from gossipchat.cluster.replication import events
 from gossipchat.cluster.wire.frames import (
-    LENGTH_BYTES,
     MAX_EVIDENCE_BYTES,
     Clock,
     Close,
@@ -80,7 +74,6 @@ MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
 """Maximum number of bytes accepted from a peer in a team until it has been admitted."""
 
 
-@implementer(IHandshakeListener, IPushProducer)
 class Link(TcpConnection):
     """
     This node's end of a link. ``outcome`` fires when the peer is authenticated.
@@ -124,7 +117,7 @@ class Link(TcpConnection):
         self._attempt_timeouts = iter(DIAL_ATTEMPT_TIMEOUTS)
 
         self._last_write_at = -inf
-        # This is set while Twisted's write buffer holds more than 64 KiB.
+        # The TLS layer sets this once over 64 KiB have had to wait for the kernel.
         self.is_buffer_full = False
         self._is_drained_event_due = False
 
@@ -157,21 +150,16 @@ class Link(TcpConnection):
         self.handshake.fault = events.LinkFault.STALLED
         # Start the timeout again. On a slow path, connecting may have used most of it.
         self.set_timer(self.net.config.handshake_timeout, self._handshake_timed_out)
-        factory = TLSMemoryBIOFactory(
-            contextFactory=self._manager.tls,
-            isClient=self.dialed,
-            wrappedFactory=self,
-            clock=self.net.reactor,
-        )
-        return LinkTLSProtocol(factory, self)  # type: ignore[no-untyped-call]
+        return LinkTls(self._manager.tls, self)
 
     def connectionMade(self) -> None:
         """Set the TCP options."""
+        self.tcp = self.transport.transport
         # Whoever answers a dial is a stranger too, until ``trust`` is called.
-        limit_read_size(self.transport, is_stranger=True)
+        limit_read_size(self.tcp, is_stranger=True)
         # TCP keepalive stays off, because one lost probe would close the link. The
         # periodic clock requests serve the same purpose.
-        tcp: socket.socket = self.transport.transport.getHandle()
+        tcp: socket.socket = self.tcp.getHandle()
         with suppress(OSError):  # This fails on macOS if the peer has sent a reset.
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         limit_unsent_bytes(tcp, MAX_UNSENT_BYTES)
@@ -180,15 +168,19 @@ class Link(TcpConnection):
 
     # --- Authentication ---------------------------------------------------------------
 
-    def handshakeCompleted(self) -> None:
+    def handle_handshake(self, session: SSL.Connection) -> None:
         """Check the peer's identity, then send our hello if we are the dialer."""
         try:
-            self.peer = self.handshake.identify(self.transport.getHandle())
+            self.peer = self.handshake.identify(session)
         except PeerError as exc:
             self.abort(exc)
             return
         if self.dialed and self.check_callee():
             self._send_hello()
+
+    def refuse_handshake(self, reason: DecodeError) -> None:
+        """Abort the link, because its input is too large or too costly."""
+        self.abort(PeerError(f"{self.address} sent an invalid handshake ({reason})"))
 
     def _send_hello(self) -> None:
         hello = self.handshake.hello(
@@ -241,7 +233,6 @@ class Link(TcpConnection):
         if not self.dialed:
             self._send_hello()
         self.settle(None)
-        self.transport.registerProducer(self, streaming=True)
         self._manager.add(self)
         opened = events.LinkOpened(
             link=self.number,
@@ -267,7 +258,7 @@ class Link(TcpConnection):
         Mark the peer as a member, and lift the limits for unauthenticated connections.
         """
         self.is_trusted = True
-        limit_read_size(self.transport, is_stranger=False)
+        limit_read_size(self.tcp, is_stranger=False)
         self.release_quotas()
         self.net.record_member_address(self.address)
         self._report_clock_offset()
@@ -305,16 +296,10 @@ class Link(TcpConnection):
 
     def write(self, *frames: Frame) -> int:
         """Write frames immediately, without pacing, and return their size in bytes."""
-        data = b"".join(encode_frame(frame) for frame in frames)
+        data = b"".join(map(encode_frame, frames))
         self.transport.write(data)
         if self._wants_acks:
             self._await_ack(frames, len(data))
-        # Twisted would not pass the data to the kernel until its next turn, after other
-        # links and threads have run. An error can be ignored here, because Twisted runs
-        # into it again in that turn.
-        tcp = self.transport.transport
-        if tcp.connected and not tcp.disconnecting:
-            tcp.doWrite()
         return len(data)
 
     def request_drained_event(self) -> None:
@@ -325,11 +310,7 @@ class Link(TcpConnection):
         """
         self._is_drained_event_due = True
 
-    def pauseProducing(self) -> None:
-        """Record that the write buffer is full."""
-        self.is_buffer_full = True
-
-    def resumeProducing(self) -> None:
+    def handle_drained_buffer(self) -> None:
         """Record that the write buffer has been drained."""
         self.is_buffer_full = False
         self._manager.routed_backlog.pop(self, None)
@@ -337,9 +318,6 @@ class Link(TcpConnection):
         self._manager.charge_buffers(self)
         self.net.call_later(0, self._emit_drained)
         self._schedule_ack()
-
-    def stopProducing(self) -> None:
-        """Do nothing, because Twisted calls ``connectionLost`` next."""
 
     def _emit_drained(self) -> None:
         if self.is_buffer_full or self.is_ended:
@@ -359,22 +337,18 @@ class Link(TcpConnection):
         if not self.outcome.called:
             self._read_hello()
         self._received_bytes += len(data)
+
+    def finish_read(self) -> None:
+        """Ask for a turn, now that all the records of one read are buffered."""
         self._acks.record_input()
         self._schedule_ack()
-        # TLS delivers a large frame in many pieces. Schedule a read only once the frame
-        # is complete.
-        if self._manager.is_for_transfers and self._is_awaiting_rest_of_segment():
-            return
         self._manager.request_turn(self)
 
-    def _is_awaiting_rest_of_segment(self) -> bool:
-        length = int.from_bytes(self.unread[:LENGTH_BYTES])
-        return len(self.unread) < LENGTH_BYTES + length <= self.max_unread_bytes
-
-    @property
-    def max_unread_bytes(self) -> int:
-        """The backlog of unprocessed input above which the socket is paused."""
-        return self._manager.max_unread_bytes
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop or resume reading from the socket."""
+        if is_paused != self.is_paused and not (self.is_ended or self.closed.called):
+            self.is_paused = is_paused
+            (self.tcp.pauseProducing if is_paused else self.tcp.resumeProducing)()
 
     def _charge_untrusted(self, size: int) -> None:
         if self.cluster_key is not None:
@@ -423,12 +397,13 @@ class Link(TcpConnection):
             self.net.report_dropped("frames.dropped", self.address, exc)
             self.end("error")
             return None
-        if not isinstance(frame, LinkAck | None):
+        if frame is None:
+            if self.closed.called:
+                self._close(reason=None)
+            return None
+        if type(frame) is not LinkAck:
             self._is_ack_owed = True
         match frame:
-            case None:
-                if self.closed.called:
-                    self._close(reason=None)
             case Close(reason=reason):
                 # The peer no longer wants any data that is still in flight.
                 self._close(reason, abort=self.monitor.has_unacked_data)
@@ -490,8 +465,7 @@ class Link(TcpConnection):
             self.set_timer(self.net.config.close_grace, self.abort)
             # Keep reading, and discard the input. Closing a socket that has unread data
             # resets the connection, and the peer might lose the final frames.
-            self.transport.resumeProducing()
-            self.transport.unregisterProducer()
+            self.tcp.resumeProducing()
             self.transport.loseConnection()
         # The event must follow those for the frames that were read in this turn.
         self.net.call_later(0, self._emit_ended, reason)
@@ -524,7 +498,7 @@ class Link(TcpConnection):
 
     def _send_ack(self) -> None:
         self._is_ack_scheduled = False
-        # Acks must not pile up if the peer does not read. ``resumeProducing`` retries.
+        # Acks must not pile up if the peer does not read. A drained buffer retries.
         if self.is_ended or self.closed.called or self.is_buffer_full:
             return
         # Part of a frame counts too, because a large one takes long on a slow path.
@@ -560,12 +534,11 @@ class LinkPool(Protocol):
     """The parts of ``LinkManager`` that a link uses."""
 
     net: NetContext
-    tls: SharedTlsContext
+    tls: SSL.Context
     numbers: Iterator[int]
     open: dict[int, Link]
     routed_backlog: Counter[Link]
     is_for_transfers: bool
-    max_unread_bytes: int
     request_turn: Callable[[Link], None]
 
     @property
@@ -586,34 +559,3 @@ class LinkPool(Protocol):
 
     def watch_delivery(self, link: Link) -> None:
         """Check a link regularly until the peer has acknowledged all of its data."""
-
-
-class LinkTLSProtocol(LimitedTLSProtocol):
-    """The TLS layer of a link, whose handshake includes the peer's hello frame."""
-
-    wrappedProtocol: Link  # noqa: N815
-
-    def makeConnection(self, transport: Any) -> None:  # noqa: N802
-        """Start the handshake, and let OpenSSL's key log reach the screen."""
-        link = self.wrappedProtocol
-        self.screen = LinkScreen(
-            is_dialer=link.dialed, is_stranger=lambda: not link.is_trusted
-        )
-        super().makeConnection(transport)  # type: ignore[no-untyped-call]
-        self.getHandle().set_app_data(self.screen)  # type: ignore[no-untyped-call]
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell a FIN from a reset, which TLS reports as the same error."""
-        session = self.getHandle()  # type: ignore[no-untyped-call]
-        if reason.check(error.ConnectionDone) and not session.get_shutdown():
-            self.wrappedProtocol.record_hang_up()
-        super().connectionLost(reason)  # type: ignore[no-untyped-call]
-
-    def is_handshaking(self) -> bool:
-        """Return whether the peer has yet to prove that it has a cluster key."""
-        return self.wrappedProtocol.cluster_key is None
-
-    def refuse_handshake(self, reason: DecodeError) -> None:
-        """Abort the link."""
-        link = self.wrappedProtocol
-        link.abort(PeerError(f"{link.address} sent an invalid handshake ({reason})"))

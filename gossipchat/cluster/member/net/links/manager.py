@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import Any
 
+from OpenSSL import SSL
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import PeerError
@@ -15,16 +16,18 @@ from gossipchat.base.types import Address, AuthorKey
 from gossipchat.cluster.member.net import delivery
 from gossipchat.cluster.member.net.connections import NetContext
 from gossipchat.cluster.member.net.delivery import DeliveryState
-from gossipchat.cluster.member.net.links.handshake import SharedTlsContext, cluster_keys
+from gossipchat.cluster.member.net.links.handshake import (
+    cluster_keys,
+    make_link_context,
+)
 from gossipchat.cluster.member.net.links.link import Link
-from gossipchat.cluster.member.net.links.scheduler import ReadScheduler
+from gossipchat.cluster.member.net.links.scheduler import (
+    MAX_UNREAD_BYTES,
+    ReadScheduler,
+)
 from gossipchat.cluster.membership.events import IdentityChecked
 from gossipchat.cluster.replication import events
 from gossipchat.cluster.wire.frames import Frame
-
-MAX_UNREAD_BYTES = 16_384
-"""Size of a link's backlog of unprocessed input above which its socket is paused, so
-that TCP flow control slows the sender down."""
 
 MAX_ROUTED_BACKLOG = 65_536
 """Bytes of routing frames that may be added to one link's write buffer once it is full.
@@ -47,7 +50,6 @@ class LinkManager:
     """
 
     is_for_transfers = False
-    max_unread_bytes = MAX_UNREAD_BYTES
 
     def __init__(self, net: NetContext, parent: LinkManager | None = None) -> None:
         self.net = net
@@ -60,8 +62,8 @@ class LinkManager:
         self.buffers = MemoryCap[Link]("link_buffers", net.config.max_link_buffer_bytes)
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
-        self.tls: SharedTlsContext = (
-            parent.tls if parent else SharedTlsContext(net.identity)
+        self.tls: SSL.Context = (
+            parent.tls if parent else make_link_context(net.identity)
         )
 
     def emit(self, event: events.Event) -> None:

@@ -20,6 +20,10 @@ from gossipchat.cluster.wire.frames import (
     Want,
 )
 
+MAX_UNREAD_BYTES = 16_384
+"""Size of a link's backlog of unprocessed input above which its socket is paused, so
+that TCP flow control slows the sender down."""
+
 MAX_COST_PER_TURN = 16
 """Budget for processing frames in one reactor turn, which amounts to a few
 milliseconds. Each signature to verify costs 1, and so does a frame without any."""
@@ -34,6 +38,8 @@ MAX_SECONDS_PER_TURN = 0.025
 GROUPED_FRAMES = (Batches, Have, Want, Graft, Prune)
 """The frames that are cheaper to handle together, and whose size predicts their cost.
 The clock is checked after any other, because a few bytes can ask for a long search."""
+
+_HANDLED_BY_LINK = Clock | Close | LinkAck | None
 
 BUSY_RATE = 32.0
 """Number of incoming pushes per second above which reading pauses after each turn. An
@@ -92,15 +98,8 @@ class ReadScheduler:
         """
         Pause a link's socket if it has a backlog or traffic is heavy, else resume it.
         """
-        has_backlog = link in self._queue and len(link.unread) > link.max_unread_bytes
-        was_paused = link.is_paused
-        link.is_paused = self._is_paused or has_backlog
-        if link.is_paused == was_paused or link.is_ended or link.closed.called:
-            return
-        if link.is_paused:
-            link.transport.pauseProducing()
-        else:
-            link.transport.resumeProducing()
+        has_backlog = link in self._queue and len(link.unread) > MAX_UNREAD_BYTES
+        link.set_paused(self._is_paused or has_backlog)
 
     def _schedule_turn(self) -> None:
         self._is_turn_scheduled = True
@@ -155,7 +154,7 @@ class ReadScheduler:
             if frame is not None and link.has_input:
                 self._queue[link] = None  # Go to the back of the queue.
             self.update_flow_control(link)
-            if not isinstance(frame, Clock | Close | LinkAck | None):
+            if not isinstance(frame, _HANDLED_BY_LINK):
                 received.append(events.FrameReceived(link=link.number, frame=frame))
                 if not isinstance(frame, GROUPED_FRAMES):
                     break

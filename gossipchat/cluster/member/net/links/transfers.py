@@ -8,6 +8,7 @@ it cannot use up the buffers or the reading budget of the links that carry chat.
 ``gossipchat.cluster.transfers.window`` limits what is written.
 """
 
+from collections.abc import Callable
 from math import inf
 
 from twisted.python.failure import Failure
@@ -20,6 +21,7 @@ from gossipchat.cluster.member.net.connections import NetContext
 from gossipchat.cluster.member.net.delivery import KernelMonitor
 from gossipchat.cluster.member.net.links.link import Link
 from gossipchat.cluster.member.net.links.manager import LinkManager
+from gossipchat.cluster.member.net.turns import Turns
 from gossipchat.cluster.replication import events
 from gossipchat.cluster.transfers import events as transfers
 from gossipchat.cluster.transfers.machine import MAX_CONNECTIONS
@@ -42,15 +44,21 @@ class TransferManager(LinkManager):
     Args:
         net: The transport.
         links: The manager of the links, which accepts all TLS connections.
+
+    Attributes:
+        on_frames: Gets the frames that arrive. It may be replaced.
     """
 
     is_for_transfers = True
-    max_unread_bytes = MAX_SEGMENT_BYTES + 4096
 
     def __init__(self, net: NetContext, links: LinkManager) -> None:
         super().__init__(net, parent=links)
         links.transfers = self
         self.buffers = MemoryCap("transfer_buffers", MAX_UNREAD_TOTAL)
+        self.request_turn = self._request_turn
+        self.on_frames: Callable[[transfers.TransferFramesReceived], None] = net.emit
+        self._unread: dict[Link, None] = {}
+        self._turns = Turns(net, self._read_next)
         self._withheld_acks: dict[int, SegmentAck] = {}
 
     def add(self, link: Link) -> None:
@@ -67,8 +75,8 @@ class TransferManager(LinkManager):
         if link is not None:
             _tune_for_throughput(link)
 
-    def write(self, number: int, frame: Frame) -> None:
-        """Write a frame to a connection, unless the connection has ended."""
+    def write(self, number: int, frame: Frame, ack: SegmentAck | None = None) -> None:
+        """Write an optional ack and a frame, unless the connection has ended."""
         link = self.open.get(number)
         if link is None or link.is_ended:
             return
@@ -79,10 +87,10 @@ class TransferManager(LinkManager):
             link.request_drained_event()
             return
         withheld = self._withheld_acks.pop(number, None)
-        if withheld is None:
-            link.write(frame)
+        if ack := ack or withheld:
+            link.write(ack, frame)
         else:
-            link.write(withheld, frame)
+            link.write(frame)
 
     def end(self, number: int, reason: str | None) -> None:
         """Close a connection, without emitting ``TransferEnded``."""
@@ -92,16 +100,6 @@ class TransferManager(LinkManager):
     def emit(self, event: events.Event) -> None:
         """Translate an event about a link into one about a transfer connection."""
         match event:
-            case events.FrameReceived(number, frame):
-                frames = self._with_later_frames(number, frame)
-                has_ack = SegmentAck in map(type, frames)
-                round_trip = self._tcp_round_trip(number) if has_ack else inf
-                self.net.emit(
-                    transfers.TransferFramesReceived(number, frames, round_trip)
-                )
-            case events.FramesReceived():
-                for received in event.frames:
-                    self.emit(received)
             case events.Drained(number) if number in self._withheld_acks:
                 self.write(number, self._withheld_acks.pop(number))
             case events.LinkOpened():
@@ -111,22 +109,36 @@ class TransferManager(LinkManager):
                 self._withheld_acks.pop(number, None)
                 self.net.emit(transfers.TransferEnded(number, event.reason))
 
-    def _with_later_frames(self, number: int, first: Frame) -> list[Frame]:
-        """Add the frames that have already arrived, which may cancel a request."""
-        frames = [first]
-        link = self.open.get(number)
-        while link and link.has_input and len(frames) < MAX_UNACKED_SEGMENTS:
-            frame = link.read()
-            if frame is None:
-                break
-            frames.append(frame)
-        return frames
+    def _request_turn(self, link: Link) -> None:
+        self._unread[link] = None
+        self._turns.start()
+        if link in self._unread:
+            link.set_paused(len(link.unread) > MAX_SEGMENT_BYTES)
 
-    def _tcp_round_trip(self, number: int) -> float:
-        link = self.open.get(number)
-        if link is None or not isinstance(link.monitor, KernelMonitor):
-            return inf
-        return link.monitor.round_trip or inf
+    def _read_next(self) -> bool:
+        """Pass on the next connection's frames, and return whether more are waiting."""
+        link = next(iter(self._unread), None)
+        if link is None:
+            return False
+        del self._unread[link]
+        # They go together, because a later one may cancel a request in an earlier one.
+        frames: list[Frame] = []
+        round_trip = inf
+        while link.has_input and (frame := link.read()) is not None:
+            frames.append(frame)
+            if type(frame) is SegmentAck and isinstance(link.monitor, KernelMonitor):
+                round_trip = link.monitor.round_trip or inf
+            if len(frames) == MAX_UNACKED_SEGMENTS:
+                self._unread[link] = None
+                break
+        else:
+            link.set_paused(False)
+        self.charge_buffers(link)
+        if frames:
+            self.on_frames(
+                transfers.TransferFramesReceived(link.number, frames, round_trip)
+            )
+        return bool(self._unread)
 
     def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
         link = self._dials.pop(peer)
@@ -139,7 +151,7 @@ class TransferManager(LinkManager):
 def _tune_for_throughput(link: Link) -> None:
     if link.closed.called:
         return
-    tcp = link.transport.transport
+    tcp = link.tcp
     tcp.bufferSize = READ_BYTES
     # Unlike a link, this connection has no urgent frames that could be delayed, so the
     # kernel may buffer a whole window.

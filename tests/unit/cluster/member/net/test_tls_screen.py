@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.cluster.member.net.links.handshake import SharedTlsContext
+from gossipchat.cluster.member.net.links.handshake import make_link_context
 from gossipchat.cluster.member.net.tls_screen import FrontendScreen, LinkScreen, Screen
 from gossipchat.server.tls import generate_self_signed_pem, parse_tls_options
 from testbed.costly_tls import (
@@ -99,7 +99,7 @@ def link_screen(*, is_dialer: bool) -> LinkScreen:
 
 
 def link_end(*, is_dialer: bool) -> Screened:
-    context = SharedTlsContext(Ed25519PrivateKey.generate()).getContext()
+    context = make_link_context(Ed25519PrivateKey.generate())
     return Screened(context, link_screen(is_dialer=is_dialer), is_client=is_dialer)
 
 
@@ -172,7 +172,7 @@ def test_link_limits_key_updates_until_the_peer_is_trusted(
     def is_stranger() -> bool:
         return not is_member or node.tls.get_peer_finished() is None
 
-    context = SharedTlsContext(Ed25519PrivateKey.generate()).getContext()
+    context = make_link_context(Ed25519PrivateKey.generate())
     screen = LinkScreen(is_dialer=False, is_stranger=is_stranger)
     node = Screened(context, screen, is_client=False)
     peer = ForgingPeer(is_server=False)
