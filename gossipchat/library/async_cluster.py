@@ -13,6 +13,8 @@ from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import NodeName
+from gossipchat.cluster.kv.events import Write, WriteResult
+from gossipchat.cluster.kv.rows import checked_write
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.member.kv_watch import KeyChange
@@ -21,7 +23,7 @@ from gossipchat.cluster.requests.events import CallResult, CancelCall
 from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
-from gossipchat.library.key_value_store import BaseStore
+from gossipchat.library.key_value_store import BaseStore, had_value
 from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import MAX_CONCURRENT_QUERIES, IncomingQuery, Response
@@ -435,16 +437,25 @@ class AsyncKeyValueStore(BaseStore):
         owned: bool = False,
     ) -> None:
         """Set a key's value."""
-        await self._cluster._call(
-            self._operations.put, key, value, ttl=ttl, owned=owned
-        )
+        await self._write(checked_write(key, bytes(value), ttl, is_owned=owned))
 
     @public_api
     async def delete(self, key: str) -> bool:
         """Delete a key. This finishes and fails like ``put``."""
-        return await self._cluster._call(self._operations.delete, key)
+        return await self._write(checked_write(key, None))
 
     @public_api
     async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """Wait until another member has stored the writes made before this call."""
         await self._cluster._call(self._operations.flush, timeout)
+
+    async def _write(self, write: Write) -> bool:
+        inbox = self._cluster._inbox_of(asyncio.get_running_loop())
+        future: asyncio.Future[WriteResult] = inbox.loop.create_future()
+
+        def finish(result: WriteResult) -> None:
+            if not future.done():
+                future.set_result(result)
+
+        self._queue_write(write, partial(inbox.put, finish))
+        return had_value(await future)

@@ -12,6 +12,8 @@ from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import NodeName
+from gossipchat.cluster.kv.events import Write, WriteResult
+from gossipchat.cluster.kv.rows import checked_write
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.member.kv_watch import KeyChange
@@ -20,7 +22,7 @@ from gossipchat.cluster.requests.events import CallResult, CancelCall
 from gossipchat.library.argument_checks import checked_payloads, public_api
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
-from gossipchat.library.key_value_store import BaseStore
+from gossipchat.library.key_value_store import BaseStore, had_value
 from gossipchat.library.keys.ownership import Key, OwnershipChange
 from gossipchat.library.operations import WAIT_TIMEOUT
 from gossipchat.library.queries import IncomingQuery, Response
@@ -703,7 +705,7 @@ class KeyValueStore(BaseStore):
             UsageError: An argument is invalid.
             RefusedError: The store or the disk is full. Nothing has changed.
         """
-        self._cluster._call(self._operations.put, key, value, ttl=ttl, owned=owned)
+        self._write(checked_write(key, bytes(value), ttl, is_owned=owned))
 
     @public_api
     def delete(self, key: str) -> bool:
@@ -717,7 +719,7 @@ class KeyValueStore(BaseStore):
         Returns:
             Whether this member had a value to delete.
         """
-        return self._cluster._call(self._operations.delete, key)
+        return self._write(checked_write(key, None))
 
     @public_api
     def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
@@ -735,3 +737,9 @@ class KeyValueStore(BaseStore):
                 later, if this member keeps running or has a data directory.
         """
         self._cluster._call(self._operations.flush, timeout)
+
+    def _write(self, write: Write) -> bool:
+        check_may_block()
+        future: LockFreeFuture[WriteResult] = LockFreeFuture()
+        self._queue_write(write, future.set_result)
+        return had_value(self._cluster._wait_for(future))

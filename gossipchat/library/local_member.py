@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed
 
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.key_value import OnWritten
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
@@ -64,6 +66,12 @@ class LocalMember:
     ) -> Deferred[LoadedStore]:
         """Wait until the key-value store is loaded."""
         return load_store(self.lifecycle, seconds, require, stale=stale)
+
+    def queue_write(self, write: Write, on_written: OnWritten) -> None:
+        """Have a write to the store made, and a function called with its result."""
+        store = self.lifecycle.running().kv
+        if store.queue_write(write, on_written):
+            self._call_soon(store.take_writes)
 
     def send_call(self, call: Call) -> Deferred[bytes]:
         """Send a request once the member has joined, and return the reply."""

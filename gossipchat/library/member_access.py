@@ -10,8 +10,10 @@ from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.key_value import OnWritten
 from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
@@ -64,6 +66,9 @@ class MemberAccess(Protocol):
         self, seconds: float | None, require: Sequence[str], *, stale: bool
     ) -> Deferred[LoadedStore]:
         """Wait until the key-value store is loaded."""
+
+    def queue_write(self, write: Write, on_written: OnWritten) -> None:
+        """Have a write to the store made, and a function called with its result."""
 
     def send_call(self, call: Call) -> Deferred[bytes]:
         """Send a request once the member has joined, and return the reply."""

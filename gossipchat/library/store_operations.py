@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from gossipchat.base.errors import WaitTimeoutError
+from gossipchat.cluster.kv.rows import checked_write
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.key_value import KeyValueService
 from gossipchat.cluster.member.kv_watch import StoreReader
@@ -68,14 +69,14 @@ class StoreOperations:
     ) -> Deferred[None]:
         """Set a key's value."""
         self._lifecycle.running()
-        writing = self._service.write(key, bytes(value), ttl=ttl, is_owned=owned)
-        return writing.addCallback(lambda _: None)
+        write = checked_write(key, bytes(value), ttl, is_owned=owned)
+        return self._service.write(write).addCallback(lambda _: None)
 
     @deferred_api
     def delete(self, key: str) -> Deferred[bool]:
         """Delete a key. This finishes and fails like ``put``."""
         self._lifecycle.running()
-        return self._service.write(key, None)
+        return self._service.write(checked_write(key, None))
 
     @deferred_api
     def flush(self, timeout: float | None = WAIT_TIMEOUT) -> Deferred[None]:

@@ -149,7 +149,7 @@ def extend_entries(compose: Callable[..., object]) -> Callable[..., object]:
 def extend_rows(new_row: Callable[..., Any]) -> Callable[..., object]:
     """Add a field to each row that is written to the key-value store."""
 
-    def new_extended(write: object, **fields: int) -> object:
+    def new_extended(write: object, **fields: object) -> object:
         return replace(new_row(write, **fields), extension=msgpack.packb(NEW_FIELD))
 
     return new_extended

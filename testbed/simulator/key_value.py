@@ -116,14 +116,10 @@ class SimulatedStore:
     ) -> Hashable:
         """Put a value, or delete a key with None, and return the request's ID."""
         request_id = ("kv", next(self._request_numbers))
+        write = events.Write(key=key, value=value, ttl=ttl, is_owned=is_owned)
         self._node.handle(
             events.WriteRequest(
-                request_id=request_id,
-                key=key,
-                value=value,
-                ttl=ttl,
-                is_owned=is_owned,
-                writer=self._node.name,
+                request_id=request_id, writes=[write], writer=self._node.name
             )
         )
         return request_id

@@ -13,6 +13,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from gossipchat.base.errors import RefusedError
 from gossipchat.cluster.effects import RequestCompleted
 from gossipchat.cluster.kv.config import KvConfig
 from gossipchat.cluster.member.peer import Effect
@@ -114,7 +115,7 @@ class _Model:
         if not isinstance(effect, RequestCompleted):
             return
         write = self._pending.pop((node.hostname, effect.request_id), None)
-        if write is None:
+        if write is None or isinstance(effect.result[0], RefusedError):
             return
         row = node.store.disk.rows.get(write.key)
         assert row is not None, f"{write} was acknowledged, but is not on disk"

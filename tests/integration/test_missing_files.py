@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.types import Address
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.wire.keyring import format_keyring_file
 from gossipchat.server.daemon.chat_service import ChatService
 from testbed.team_builder import TeamBuilder
@@ -61,7 +62,7 @@ class MissingFileTests(NodeTestCase):
         await wait_until_all_alive(anna, ben)
         await say(anna.node, "secret")
         if anna.member.team_device is None:
-            await anna.member.kv.write("flag", b"on")
+            await anna.member.kv.write(Write(key="flag", value=b"on"))
         await anna.stopService()
         await ben.stopService()
         sockets = contextlib.ExitStack()

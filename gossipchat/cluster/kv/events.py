@@ -1,6 +1,6 @@
 """The events that the key-value store handles, and the effects that it returns."""
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 
 from msgspec import Struct
 
@@ -35,20 +35,30 @@ class SavedRows(Struct, frozen=True, kw_only=True):
 # --- Events ---------------------------------------------------------------------------
 
 
-class WriteRequest(Struct, frozen=True, kw_only=True):
-    """
-    A request to set a key, or to delete it if the value is None.
+class Write(Struct, frozen=True, kw_only=True):
+    """A key's new value, or None to delete it. ``rows.checked_write`` creates it."""
 
-    The arguments must have passed ``rows.check_write``. The request is completed once
-    the write is on disk, and its result is whether the key had a value before.
-    """
-
-    request_id: Hashable
     key: str
     value: bytes | None
     ttl: float | None = None
     """Seconds after which the value expires."""
     is_owned: bool = False
+
+
+WriteResult = bool | BaseException
+"""Whether the key had a value before a write, or the reason why the write failed."""
+
+
+class WriteRequest(Struct, frozen=True, kw_only=True):
+    """
+    A request to make some writes in order, and to save them in one transaction.
+
+    It is completed once they are on disk, with a list of each one's ``WriteResult``. If
+    the disk fails, the request is rejected as a whole.
+    """
+
+    request_id: Hashable
+    writes: Sequence[Write]
     writer: str = ""
     """This member's current name."""
 

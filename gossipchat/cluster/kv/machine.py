@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, clamp_wall_ms
 from gossipchat.base.wording import format_duration, format_size
 from gossipchat.cluster import effects as shared
@@ -144,6 +145,11 @@ class KeyValue:
     def save_failure(self) -> str | None:
         """A message for the user while rows cannot be saved."""
         return self._saving.failure
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether a transaction is in progress."""
+        return self._saving.is_busy
 
     @property
     def is_refusing(self) -> bool:
@@ -272,7 +278,7 @@ class KeyValue:
             case events.OpenRequest():
                 self.loading.is_wanted = True
             case events.WriteRequest():
-                return self._write(event, moment)
+                return self._handle_writes(event, moment)
             case events.FlushRequest():
                 self._hasten_writes()
             case events.FlushExpected(seconds):
@@ -325,40 +331,53 @@ class KeyValue:
 
     # --- Local writes -----------------------------------------------------------------
 
-    def _write(self, request: events.WriteRequest, moment: Moment) -> list[Effect]:
-        old = self._saving.expected_row(request.key)
-        if old is None and request.value is None:
-            return [shared.RequestCompleted(request.request_id, False)]
-        written = new_row(
-            request,
-            order_key=self._clock.tick(above=old.order_key if old else 0),
-            run=self._run,
-            wall_ms=clamp_wall_ms(moment.wall_ms),
-        )
-        if reason := self._refusal(old, written):
-            return [shared.RequestRejected(request.request_id, reason)]
-        self._is_in_use = True
-        self.last_write = max(self.last_write, written.order_key)
-        self._saving.add_write(request.request_id, supersede(old, written))
+    def _handle_writes(
+        self, request: events.WriteRequest, moment: Moment
+    ) -> list[Effect]:
+        results: list[events.WriteResult] = []
+        must_save = False
+        for write in request.writes:
+            old = self._saving.expected_row(write.key)
+            if old is None and write.value is None:
+                results.append(False)
+                continue
+            written = new_row(
+                write,
+                writer=request.writer,
+                order_key=self._clock.tick(above=old.order_key if old else 0),
+                run=self._run,
+                wall_ms=clamp_wall_ms(moment.wall_ms),
+            )
+            refusal = self._write(old, written)
+            results.append(refusal or (old is not None and self.table.is_readable(old)))
+            must_save |= refusal is None
+        if not must_save:
+            return [shared.RequestCompleted(request.request_id, results)]
+        self._saving.add_request(request.request_id, results)
         return []
 
-    def _refusal(self, old: Row | None, written: Row) -> str | None:
+    def _write(self, old: Row | None, written: Row) -> RefusedError | None:
+        """Put a write into the next transaction, or return why it is refused."""
         if old is not None and written.order_key <= old.order_key:
-            return "a faulty member has given this key the highest possible version"
-        if written.value is None:
-            return None  # A hidden row may begin to count, but it takes no more memory.
+            return RefusedError(
+                "a faulty member has given this key the highest possible version"
+            )
         new = supersede(old, written)
         growth = size_of(new) - size_of(old)
         counted = self.table.counted_size_of
         counted_growth = counted(new) - counted(old)
-        if not self._fits(growth, counted_growth):
-            self._refused_growth = (growth, counted_growth)
-            return (
-                f"the key-value store is too full for this write: it uses"
-                f" {self.describe_size()}. Raise kv.max_bytes on every member"
-            )
-        if growth > 0 or counted_growth > 0:
+        # After a deletion, a hidden row may begin to count, but takes no more memory.
+        if written.value is not None and (growth > 0 or counted_growth > 0):
+            if not self._fits(growth, counted_growth):
+                self._refused_growth = (growth, counted_growth)
+                return RefusedError(
+                    f"the key-value store is too full for this write: it uses"
+                    f" {self.describe_size()}. Raise kv.max_bytes on every member"
+                )
             self._refused_growth = (0, 0)
+        self._is_in_use = True
+        self.last_write = max(self.last_write, written.order_key)
+        self._saving.add_write(new, growth, counted_growth)
         return None
 
     def _fits(self, growth: int, counted_growth: int) -> bool:
@@ -396,8 +415,8 @@ class KeyValue:
                 self._push(row.key, by=send_at)
         # The other members come first, because the caller may keep us busy.
         effects += self._send(moment)
-        for request_id, had_value in writes.requests.items():
-            effects.append(shared.RequestCompleted(request_id, had_value))
+        for request_id, results in writes.requests.items():
+            effects.append(shared.RequestCompleted(request_id, results))
         return effects
 
     def _store(self, row: Row, now: float) -> None:
@@ -482,6 +501,8 @@ class KeyValue:
         """Merge a neighbor's row, and return the result if the table has changed."""
         self._clock.adopt(row.order_key)
         old = self.table.get(row.key)
+        if old == row:
+            return None  # Most rows arrive over several links.
         # This covers concurrent writes, and those of releases without this rule.
         merged = supersede(old, row)
         if merged == old:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import text_size
-from gossipchat.cluster.kv.events import WriteRequest
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.wire.frames import FOREVER, MAX_KEY_BYTES, MAX_VALUE_BYTES, Row
 
 ROW_OVERHEAD = 700
@@ -35,7 +35,7 @@ def merge(ours: Row | None, theirs: Row) -> Row:
     """Return the row with the higher version, and give it the later horizon."""
     if ours is None:
         return theirs
-    winner = max(ours, theirs, key=_rank)
+    winner = theirs if _beats(theirs, ours) else ours
     horizon_ms = max(ours.horizon_ms, theirs.horizon_ms)
     # The table's indexes refer to our key, and each would keep its own copy alive.
     return replace(winner, key=ours.key, horizon_ms=horizon_ms)
@@ -52,7 +52,7 @@ def supersede(ours: Row | None, theirs: Row) -> Row:
     merged = merge(ours, theirs)
     if ours is None:
         return merged
-    loser = min(ours, theirs, key=_rank)
+    loser = theirs if _beats(ours, theirs) else ours
     # A restarted member registers its values again. If that made them permanent, every
     # deploy would leave a row for each user who was online.
     is_restart = merged.is_owned and merged.writer == loser.writer
@@ -61,7 +61,9 @@ def supersede(ours: Row | None, theirs: Row) -> Row:
     return merged
 
 
-def new_row(write: WriteRequest, *, order_key: int, run: int, wall_ms: int) -> Row:
+def new_row(
+    write: Write, *, writer: str, order_key: int, run: int, wall_ms: int
+) -> Row:
     """Return the row for a write, or a tombstone if its value is None."""
     if write.value is None:
         expires_ms = 0
@@ -79,7 +81,7 @@ def new_row(write: WriteRequest, *, order_key: int, run: int, wall_ms: int) -> R
         expires_ms=expires_ms,
         horizon_ms=expires_ms,
         # A deletion must never grow a row, or a full store would refuse it.
-        writer="" if write.value is None else write.writer,
+        writer="" if write.value is None else writer,
         written_ms=wall_ms,
         is_owned=write.is_owned,
     )
@@ -107,10 +109,10 @@ def check_key(key: str) -> None:
         )
 
 
-def check_write(
-    key: str, value: bytes | None, ttl: float | None, *, is_owned: bool = False
-) -> None:
-    """Raise ``UsageError`` unless the arguments of a write are valid."""
+def checked_write(
+    key: str, value: bytes | None, ttl: float | None = None, *, is_owned: bool = False
+) -> Write:
+    """Return a write, or raise ``UsageError`` if an argument is invalid."""
     check_key(key)
     if value is not None and len(value) > MAX_VALUE_BYTES:
         raise UsageError(
@@ -127,13 +129,19 @@ def check_write(
             f"ttl is {ttl}, but must be more than 0 seconds and at most 100 years: omit"
             " it for a value that never expires"
         )
+    return Write(key=key, value=value, ttl=ttl, is_owned=is_owned)
+
+
+def _beats(row: Row, other: Row) -> bool:
+    if row.order_key != other.order_key:
+        return row.order_key > other.order_key
+    return _rank(row) > _rank(other)
 
 
 def _rank(row: Row) -> tuple[int | bytes | str, ...]:
     # An extended lease has the same version, and wins by its expiry. The other fields
     # decide between two copies of a process that was cloned with its memory.
     return (
-        row.order_key,
         row.run,
         row.expires_ms,
         row.value or b"",

@@ -11,8 +11,8 @@ from math import inf
 
 from msgspec import Struct, field
 
-from gossipchat.cluster.kv.events import Marks, SaveRows
-from gossipchat.cluster.kv.rows import merge, size_of
+from gossipchat.cluster.kv.events import Marks, SaveRows, WriteResult
+from gossipchat.cluster.kv.rows import merge
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.wire.frames import Row
 
@@ -27,8 +27,8 @@ refused write would otherwise take time in proportion to the whole store."""
 class LocalWrites(Struct):
     """The local writes that share a transaction."""
 
-    requests: dict[Hashable, bool] = field(default_factory=dict)
-    """For each request, whether its key had a value."""
+    requests: dict[Hashable, list[WriteResult]] = field(default_factory=dict)
+    """The result of each request, if the transaction succeeds."""
     rows: dict[str, Row] = field(default_factory=dict)
     """The latest write of each key."""
     growth: int = 0
@@ -78,14 +78,15 @@ class Saving:
                 row = merge(row, writes.rows[key])
         return row
 
-    def add_write(self, request_id: Hashable, row: Row) -> None:
-        """Put a local write into the next transaction."""
+    def add_request(self, request_id: Hashable, results: list[WriteResult]) -> None:
+        """Let a request wait for the next transaction."""
+        self._waiting.requests[request_id] = results
+
+    def add_write(self, row: Row, growth: int, counted_growth: int) -> None:
+        """Put a local write, which has been merged, into the next transaction."""
         writes = self._waiting
-        old = self.expected_row(row.key)
-        writes.growth += size_of(row) - size_of(old)
-        counted = self._table.counted_size_of
-        writes.counted_growth += counted(row) - counted(old)
-        writes.requests[request_id] = old is not None and self._table.is_readable(old)
+        writes.growth += growth
+        writes.counted_growth += counted_growth
         writes.rows[row.key] = row
         if writes.first_order_key is None:
             writes.first_order_key = row.order_key

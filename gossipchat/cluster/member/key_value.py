@@ -7,14 +7,18 @@ in ``gossipchat.cluster.kv``.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, fail
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from gossipchat.base import warnings
 from gossipchat.base.errors import (
@@ -33,7 +37,7 @@ from gossipchat.cluster.kv.cluster_view import MemberListView
 from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR, KvConfig
 from gossipchat.cluster.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
 from gossipchat.cluster.kv.machine import KeyValue
-from gossipchat.cluster.kv.rows import check_key, check_write
+from gossipchat.cluster.kv.rows import check_key
 from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
 from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.data_dir import KV_FILE_COUNTER
@@ -66,8 +70,14 @@ BORROWED_COUNTER = "kv-is-borrowed"
 RECIPIENT_CHECK_INTERVAL = 0.1
 """Seconds between a leaving member's checks that there is still someone to wait for."""
 
+MAX_QUEUED_WRITES = 256
+"""Number of writes during one transaction beyond which the reactor is woken after all,
+so that the store's limit also holds while the disk hangs."""
+
 WARNING_SUBJECT = "kv"
 """Tells the store's warnings from the log's warnings of the same kind."""
+
+OnWritten = Callable[[events.WriteResult], object]
 
 
 class HostingMember(Protocol):
@@ -88,7 +98,7 @@ class KeyValueService(StoreReader):
     The key-value store of an open member outside a team.
 
     Creating it reads the store's file, if there is one, and gives the member's ``Peer``
-    its state machine. Only ``get`` and ``items`` may be called from other threads.
+    its state machine. Other threads may call ``get``, ``items`` and ``queue_write``.
 
     Attributes:
         machine: The state machine. Other components must treat it as read-only.
@@ -106,6 +116,9 @@ class KeyValueService(StoreReader):
         self._reactor = member.transport.reactor
         self._file: KeyValueFile | None = None
         self._file_lock = DeferredLock()
+        self._queue: deque[tuple[events.Write, OnWritten]] = deque()
+        self._is_saving = False
+        """Whether ``_finish_save`` is due, and will take the queued writes."""
         self._is_handing_over = False
         self._is_closed = False
         self._was_loaded = False
@@ -162,7 +175,7 @@ class KeyValueService(StoreReader):
         """
         for key in require:
             check_key(key)
-        if not (stale or self._is_closed):
+        if not (stale or self._is_closed or self.machine.loading.is_final):
             self._member.driver.feed(events.OpenRequest())
 
         def is_loaded() -> bool:
@@ -204,41 +217,65 @@ class KeyValueService(StoreReader):
 
     # --- Writing ----------------------------------------------------------------------
 
-    @deferred
-    async def write(
-        self,
-        key: str,
-        value: bytes | None,
-        *,
-        ttl: float | None = None,
-        is_owned: bool = False,
-    ) -> bool:
+    def write(self, write: events.Write) -> Deferred[bool]:
         """
-        Set a key, or delete it if the value is None, and wait until that is on disk.
+        Make a write, and wait until it is on disk.
 
         Returns:
             Whether the key had a value here.
 
         Raises:
-            UsageError: An argument is invalid.
             RefusedError: The store or the disk is full, or the member is leaving.
         """
-        check_write(key, value, ttl, is_owned=is_owned)
+        written: Deferred[bool] = Deferred()
+
+        def finish(result: events.WriteResult) -> None:
+            written.callback(result if isinstance(result, bool) else Failure(result))
+
+        if self.queue_write(write, finish):
+            self.take_writes()
+        return written
+
+    def queue_write(self, write: events.Write, on_written: OnWritten) -> bool:
+        """
+        Queue a write without taking a lock, and have its result passed to a function.
+
+        Returns:
+            Whether the caller must have ``take_writes`` called on the reactor. The
+            writes that arrive during a transaction wake nobody, and share the next one.
+        """
+        # The reactor clears the flag before it looks for writes, so it misses none.
+        self._queue.append((write, on_written))
+        is_awaited = self._is_saving and not self._is_closed
+        return not is_awaited or len(self._queue) > MAX_QUEUED_WRITES
+
+    def take_writes(self) -> None:
+        """Pass on the queued writes. This must precede whatever has to include them."""
+        queued = []
+        # Once the member's thread is ending, a caller's thread can be doing this too.
+        with suppress(IndexError):
+            for _ in range(len(self._queue)):
+                queued.append(self._queue.popleft())
+        if not queued:
+            return
+        writes, callbacks = zip(*queued, strict=True)
+
+        def finish(results: list[events.WriteResult] | Failure) -> None:
+            if isinstance(results, Failure):
+                results = [copy(results.value) for _ in callbacks]
+            for on_written, result in zip(callbacks, results, strict=True):
+                on_written(result)
+
+        self._request(writes).addBoth(finish)
+
+    def _request(self, writes: Sequence[events.Write]) -> Deferred[Any]:
         if self._is_handing_over:
-            raise PermanentRefusalError(
-                "the key was not written because this member is leaving"
-            )
-        request = events.WriteRequest(
-            request_id=object(),
-            key=key.encode().decode(),  # msgspec cannot encode a subclass of str.
-            value=value,
-            ttl=ttl,
-            is_owned=is_owned,
-            # Unlike a row, a member's name need not be valid UTF-8.
-            writer=self._member.peer.membership.name.encode(errors="replace").decode(),
-        )
-        had_value: bool = await self._member.driver.request(request)
-        return had_value
+            reason = "the key was not written because this member is leaving"
+            return fail(PermanentRefusalError(reason))
+        # Unlike a row, a member's name need not be valid UTF-8.
+        writer = self._member.peer.membership.name.encode(errors="replace").decode()
+        request = events.WriteRequest(request_id=object(), writes=writes, writer=writer)
+        return self._member.driver.request(request)
 
     @deferred
     async def flush(self, seconds: float | None) -> None:
@@ -266,6 +303,7 @@ class KeyValueService(StoreReader):
             deadline: When to give up, on the reactor's clock.
             must_wait: Returns whether to wait although no other member is in sight.
         """
+        self.take_writes()
         self._is_handing_over = True
         machine = self.machine
         cluster = self._cluster
@@ -292,6 +330,7 @@ class KeyValueService(StoreReader):
     async def close(self) -> None:
         """End all waits, and close the file once the current save has finished."""
         self._is_closed = True
+        self.take_writes()
         self._progress.notify(None)
         if self._file is not None or self._file_lock.locked:
             in_thread = self._member.transport.in_thread
@@ -349,6 +388,7 @@ class KeyValueService(StoreReader):
         return self._file
 
     def _save(self, change: events.SaveRows) -> None:
+        self._is_saving = True
         if self._member.settings.data_dir is None:
             # Finishing at once would let a Twisted program's loop starve the reactor.
             call_later = self._member.transport.call_later
@@ -374,7 +414,11 @@ class KeyValueService(StoreReader):
         if self._file is not None and not finished.error:
             self._record_file(exists=True)
         previous_failure = self.machine.save_failure
+        self.take_writes()
         self._member.driver.feed(finished)
+        # A Twisted program's callbacks have run by now, so their writes go together.
+        self._is_saving = self.machine.is_saving
+        self.take_writes()
         self._progress.notify(None)
         if finished.error != previous_failure:
             self._member.warnings.check_soon()
@@ -403,6 +447,7 @@ class KeyValueService(StoreReader):
 
     async def _send_writes(self) -> int:
         """Send the requested writes without pacing, and return the last order key."""
+        self.take_writes()
         self._member.driver.feed(events.FlushRequest())
         # A caller that the driver has just resumed may have writes in its queue.
         await deferLater(self._reactor, 0)

@@ -7,13 +7,14 @@ it too. It is read only at startup. This module imports nothing of chat.
 
 import os
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from gossipchat.base.errors import StorageError, check_data_format
 from gossipchat.base.system.database_errors import error_code, to_storage_error
@@ -52,6 +53,9 @@ MAX_WAL_BYTES = 4 << 20
 
 MAX_ROW_ID = 2**63 - 1
 
+ROWS_PER_STATEMENT = 64
+"""``executemany`` would release the GIL for each row, and wait to get it back."""
+
 _DAMAGE_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _NO_ROOM_CODES = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
 
@@ -73,6 +77,7 @@ class KeyValueFile:
         self._new_path = path.with_name(f"{path.name}.new")
         self._connection: sqlite3.Connection | None = None
         self._opened: os.stat_result | None = None
+        self._saved_marks: Marks | None = None
 
     def load(self) -> SavedRows:
         """
@@ -105,9 +110,13 @@ class KeyValueFile:
         with self._explained():
             connection = self._connection or self._open()
             self._check_still_in_place()
+            statements = list(_statements(change, self._saved_marks))
             with connection:
-                connection.execute("BEGIN IMMEDIATE")
-                _apply(connection, change)
+                if len(statements) > 1:
+                    connection.execute("BEGIN IMMEDIATE")
+                for sql, parameters in statements:
+                    connection.execute(sql, parameters)
+            self._saved_marks = change.marks
 
     def close(self) -> None:
         """Close the file. SQLite then merges and deletes its write-ahead log."""
@@ -265,6 +274,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
     connection.execute("PRAGMA synchronous = FULL")
+    connection.execute("PRAGMA temp_store = MEMORY")
     # On macOS, a plain fsync does not flush the drive's cache.
     connection.execute("PRAGMA fullfsync = ON")
     if not has_tables:
@@ -274,23 +284,28 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
         )
 
 
-def _apply(connection: sqlite3.Connection, change: SaveRows) -> None:
+def _statements(
+    change: SaveRows, previous: Marks | None
+) -> Iterator[tuple[str, Sequence[object]]]:
+    """Yield the SQL and parameters for a change, given the marks of the one before."""
     if change.purged_until_ms:
-        connection.execute(
-            f"DELETE FROM rows WHERE horizon_ms < {FOREVER} AND horizon_ms <= ?",
-            (change.purged_until_ms,),
-        )
-    connection.executemany(
+        purge = f"DELETE FROM rows WHERE horizon_ms < {FOREVER} AND horizon_ms <= ?"
+        yield purge, [change.purged_until_ms]
+    for start in range(0, len(change.rows), ROWS_PER_STATEMENT):
+        rows = change.rows[start : start + ROWS_PER_STATEMENT]
+        upsert = f"""
+            INSERT INTO rows VALUES {", ".join(["(?, ?, ?, ?)"] * len(rows))}
+            ON CONFLICT (key) DO UPDATE SET
+                horizon_ms = excluded.horizon_ms,
+                encoded = excluded.encoded,
+                checksum = excluded.checksum
         """
-        INSERT INTO rows VALUES (?, ?, ?, ?) ON CONFLICT (key) DO UPDATE SET
-            horizon_ms = excluded.horizon_ms,
-            encoded = excluded.encoded,
-            checksum = excluded.checksum
-        """,
-        map(_encode_row, change.rows),
-    )
-    marks = msgspec.msgpack.encode(change.marks)
-    connection.execute("REPLACE INTO marks VALUES (0, ?)", (marks,))
+        yield upsert, [value for row in rows for value in _encode_row(row)]
+    # The next run adopts the order keys of the rows, unless those have been purged.
+    marks = change.marks
+    is_same = previous and replace(previous, order_key=marks.order_key) == marks
+    if change.purged_until_ms or not is_same:
+        yield "REPLACE INTO marks VALUES (0, ?)", [msgspec.msgpack.encode(marks)]
 
 
 def _encode_row(row: Row) -> tuple[bytes, int, bytes, int]:

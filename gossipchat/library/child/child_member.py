@@ -17,8 +17,10 @@ from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.errors import GossipChatError, SlowConsumerError
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.handover.events import Command, News
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import UserEvent
+from gossipchat.cluster.member.key_value import OnWritten
 from gossipchat.cluster.member.requests import OnResult
 from gossipchat.cluster.requests.events import Call, CallResult, CancelCall
 from gossipchat.library.argument_checks import check_since
@@ -105,6 +107,19 @@ class ChildMember:
             return succeed(None).addCallback(describe)
         question = messages.LoadStore(seconds, tuple(require), stale)
         return self._link.ask_on_reactor(question).addCallback(describe)
+
+    def queue_write(self, write: Write, on_written: OnWritten) -> None:
+        """Have a write made. Its result follows the report of its row."""
+        future = self._link.ask(messages.WriteKey(write))
+
+        def finish() -> None:
+            try:
+                result = future.result().result()
+            except GossipChatError as error:
+                result = error.with_traceback(None)
+            on_written(result)
+
+        future.when_done(finish)
 
     # --- Requests ---------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from msgspec import Struct
 from gossipchat.base import errors
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.cluster.handover.events import Command, News
+from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.changes import Change, UserEvent
 from gossipchat.cluster.membership.events import Member
 from gossipchat.cluster.requests.events import Call, Task
@@ -103,6 +104,12 @@ class LoadStore(_Message):
     stale: bool
 
 
+class WriteKey(_Message):
+    """Write to the key-value store."""
+
+    write: Write
+
+
 class SendCall(_Message):
     """Send a request."""
 
@@ -146,6 +153,7 @@ Question = (
     | AwaitReports
     | Invoke
     | LoadStore
+    | WriteKey
     | SendCall
     | WriteBroadcasts
     | OpenCursor

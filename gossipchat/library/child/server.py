@@ -246,6 +246,8 @@ class _Server:
         match question:
             case messages.SendCall():
                 return self._send_call(question)
+            case messages.WriteKey(write):
+                return self._lifecycle.running().kv.write(write)
             case messages.Invoke(is_for_store, method, args, kwargs):
                 target = self._store.operations if is_for_store else member.operations
                 return getattr(target, method)(*args, **kwargs)

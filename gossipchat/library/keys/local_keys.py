@@ -61,4 +61,7 @@ class LocalKeys:
         member = self._lifecycle.member
         if member is not None and self._commands:
             commands = [self._commands.popleft() for _ in range(len(self._commands))]
+            if member.team_device is None:
+                # A key must not move before the writes that the program has begun.
+                member.kv.take_writes()
             member.handover.submit(commands)

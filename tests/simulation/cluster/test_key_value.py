@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from gossipchat.cluster.effects import RequestCompleted
 from gossipchat.cluster.kv.config import KvConfig
 from gossipchat.cluster.kv.outbox import MAX_QUEUED_CHANGES
 from gossipchat.cluster.membership.identity import KIND_TAG, MEMBER_KIND
@@ -353,7 +354,12 @@ def test_two_full_sides_merge_and_then_accept_only_writes_that_do_not_grow() -> 
 
     del values["n1/1"]
     stores.wait_for(values | {"n1/0": b"smaller"})
-    assert list(stores.cluster.nodes["n0"].refusals) == [growing]
+    refused = [
+        each.request_id
+        for each in stores.cluster.nodes["n0"].responses
+        if isinstance(each, RequestCompleted) and "too full" in str(each.result)
+    ]
+    assert refused == [growing]
 
 
 def test_member_with_a_lower_limit_refuses_rows_and_gets_them_once_they_fit() -> None:

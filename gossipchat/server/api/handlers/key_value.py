@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from gossipchat.api.requests import key_value as schema
 from gossipchat.api.requests.base import Done
 from gossipchat.base.errors import WaitTimeoutError
-from gossipchat.cluster.kv.rows import check_key, check_write
+from gossipchat.cluster.kv.rows import check_key, checked_write
 from gossipchat.cluster.member.async_utils import deferred
 from gossipchat.cluster.member.key_value import KeyValueService
 from gossipchat.cluster.member.kv_watch import KeyChange
@@ -32,21 +32,21 @@ async def _get(
 
 @HANDLERS.register
 async def _put(caller: ClusterCaller, request: schema.KvPutRequest) -> Done:
-    check_write(request.key, request.value, request.ttl, is_owned=request.owned)
+    write = checked_write(
+        request.key, request.value, request.ttl, is_owned=request.owned
+    )
     store = caller.member.kv
     await _loaded(store, stale=request.stale)
-    await store.write(
-        request.key, request.value, ttl=request.ttl, is_owned=request.owned
-    )
+    await store.write(write)
     return Done()
 
 
 @HANDLERS.register
 async def _delete(caller: ClusterCaller, request: schema.KvDeleteRequest) -> Done:
-    check_key(request.key)
+    write = checked_write(request.key, None)
     store = caller.member.kv
     await _loaded(store, stale=request.stale)
-    await store.write(request.key, None)
+    await store.write(write)
     return Done()
 
 

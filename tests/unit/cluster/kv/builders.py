@@ -4,10 +4,12 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
 from gossipchat.cluster.effects import (
     LinkMade,
     Moment,
+    RequestCompleted,
     SendOverLinks,
     Started,
     StartTimer,
@@ -111,7 +113,17 @@ class Member:
         self.receive(peer, Rows(serial=serial, rows=rows, kind=RowsKind.CHANGED))
 
     def write(self, key: str, value: bytes | None, ttl: float | None = None) -> None:
-        self.handle(events.WriteRequest(request_id=key, key=key, value=value, ttl=ttl))
+        write = events.Write(key=key, value=value, ttl=ttl)
+        self.handle(events.WriteRequest(request_id=key, writes=[write]))
+
+    def refusals(self) -> list[tuple[Hashable, str]]:
+        """Return the request and the reason for each write that was refused."""
+        return [
+            (each.request_id, str(result))
+            for each in self.all_of(RequestCompleted)
+            for result in each.result
+            if isinstance(result, RefusedError)
+        ]
 
     def finish_save(self, error: str | None = None) -> None:
         self.handle(events.SaveFinished(error))

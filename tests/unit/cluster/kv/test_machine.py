@@ -12,12 +12,11 @@ from gossipchat.cluster.effects import (
     CloseLink,
     LinkMade,
     RequestCompleted,
-    RequestRejected,
     StartTimer,
 )
 from gossipchat.cluster.kv.config import KvConfig
 from gossipchat.cluster.kv.delivery import MAX_MISSING_WRITES, STUCK_TIME, StuckCheck
-from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows, WriteRequest
+from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows, Write, WriteRequest
 from gossipchat.cluster.kv.machine import SUMMARY_INTERVAL
 from gossipchat.cluster.kv.outbox import FORWARDING_INTERVAL, MAX_UNACKED_MEMORY
 from gossipchat.cluster.kv.rows import size_of
@@ -70,6 +69,22 @@ def test_write_takes_effect_only_once_it_is_saved() -> None:
     assert member.values() == {"key": b"value"}
     assert member.sent(ALICE, Rows)
     assert member.all_of(RequestCompleted)
+
+
+def test_writes_of_one_request_share_a_transaction_and_each_has_its_result() -> None:
+    member = Member(config=KvConfig(max_bytes=2000))
+    values = [None, b"first", bytes(2000), None, None, b"last"]
+    writes = [Write(key="key", value=value) for value in values]
+
+    member.handle(WriteRequest(request_id=1, writes=writes))
+    assert not member.all_of(RequestCompleted)
+    member.finish_save()
+
+    (save,) = member.all_of(SaveRows)
+    assert [each.value for each in save.rows] == [b"last"]
+    (completed,) = member.all_of(RequestCompleted)
+    assert "too full" in str(completed.result.pop(2))
+    assert completed.result == [False, False, True, False, False]
 
 
 def test_deletion_of_a_key_whose_write_is_being_saved_wins() -> None:
@@ -153,7 +168,7 @@ def test_write_beats_an_implausible_version_or_is_refused() -> None:
     member.finish_save()
 
     assert member.values() == {"high": b"ours", "highest": b"value"}
-    assert [each.request_id for each in member.all_of(RequestRejected)] == ["highest"]
+    assert [key for key, _ in member.refusals()] == ["highest"]
 
 
 def test_limit_counts_unsaved_writes_and_its_error_gives_the_tombstones() -> None:
@@ -165,9 +180,9 @@ def test_limit_counts_unsaved_writes_and_its_error_gives_the_tombstones() -> Non
     member.finish_save()
     member.write("d", b"")
 
-    first, second = member.all_of(RequestRejected)
-    assert first.request_id == "c"
-    assert "are 50% of that. Raise kv.max_bytes on every member" in second.reason
+    (first_key, _), (_, second_reason) = member.refusals()
+    assert first_key == "c"
+    assert "are 50% of that. Raise kv.max_bytes on every member" in second_reason
 
 
 # --- Flooding and acks ----------------------------------------------------------------
@@ -363,11 +378,10 @@ def test_invisible_rows_that_will_expire_leave_the_limit_to_other_rows() -> None
     member.receive_rows(ALICE, *invisible_rows(14, horizon_ms=START_MS + 60_000))
 
     member.write("fits", bytes(9000))
-    assert not member.all_of(RequestRejected)
+    assert not member.refusals()
 
     member.write("gone/0", b"value")
-    (refusal,) = member.all_of(RequestRejected)
-    assert refusal.request_id == "gone/0"
+    assert [key for key, _ in member.refusals()] == ["gone/0"]
 
 
 def test_write_beyond_twice_the_limit_is_told_when_room_returns() -> None:
@@ -377,14 +391,14 @@ def test_write_beyond_twice_the_limit_is_told_when_room_returns() -> None:
     member.receive_rows(ALICE, heartbeat, *gone)
 
     member.write("flag", b"on")
-    (refusal,) = member.all_of(RequestRejected)
-    assert "starting in 10 minutes" in refusal.reason
+    ((key, reason),) = member.refusals()
+    assert "starting in 10 minutes" in reason
     assert member.machine.is_full
     assert not member.machine.is_refusing
 
     pass_time(member, 600)
     member.write("flag", b"on")
-    assert member.all_of(RequestRejected) == [refusal]
+    assert member.refusals() == [(key, reason)]
     assert not member.machine.is_full
 
 
@@ -462,7 +476,8 @@ def test_leaving_member_waits_only_for_copies_of_values_that_outlive_it(
     member = Member(ALICE)
     member.machine.table.add_run(1)
 
-    member.handle(WriteRequest(request_id=1, key="key", value=b"v", is_owned=is_owned))
+    write = Write(key="key", value=b"v", is_owned=is_owned)
+    member.handle(WriteRequest(request_id=1, writes=[write]))
     member.finish_save()
 
     assert not is_flushed(member)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.cluster.kv.rows import check_write, merge
+from gossipchat.cluster.kv.rows import checked_write, merge
 from gossipchat.cluster.kv.table import Table
 from gossipchat.cluster.wire.frames import FOREVER, Row, Rows, read_array
 from tests.unit.cluster.kv.builders import row
@@ -83,11 +83,11 @@ def test_invalid_write_is_explained(
     key: str, size: int, ttl: float | None, message: str
 ) -> None:
     with pytest.raises(UsageError, match=message):
-        check_write(key, bytes(size), ttl)
+        checked_write(key, bytes(size), ttl)
 
 
 def test_largest_key_and_value_are_valid() -> None:
-    check_write("é" * 256, bytes(30_000), 0.001)
+    checked_write("é" * 256, bytes(30_000), 0.001)
 
 
 @pytest.mark.parametrize(
