@@ -437,19 +437,20 @@ class AsyncKeyValueStore(BaseStore):
         owned: bool = False,
     ) -> None:
         """Set a key's value."""
-        await self._write(checked_write(key, bytes(value), ttl, is_owned=owned))
+        write = checked_write(key, bytes(value), ttl, is_owned=owned)
+        had_value(await self._write(write))
 
     @public_api
     async def delete(self, key: str) -> bool:
         """Delete a key. This finishes and fails like ``put``."""
-        return await self._write(checked_write(key, None))
+        return had_value(await self._write(checked_write(key, None)))
 
     @public_api
     async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """Wait until another member has stored the writes made before this call."""
         await self._cluster._call(self._operations.flush, timeout)
 
-    async def _write(self, write: Write) -> bool:
+    def _write(self, write: Write) -> Awaitable[WriteResult]:
         inbox = self._cluster._inbox_of(asyncio.get_running_loop())
         future: asyncio.Future[WriteResult] = inbox.loop.create_future()
 
@@ -458,4 +459,4 @@ class AsyncKeyValueStore(BaseStore):
                 future.set_result(result)
 
         self._queue_write(write, partial(inbox.put, finish))
-        return had_value(await future)
+        return future

@@ -363,9 +363,11 @@ class KeyValue:
                 "a faulty member has given this key the highest possible version"
             )
         new = supersede(old, written)
-        growth = size_of(new) - size_of(old)
-        counted = self.table.counted_size_of
-        counted_growth = counted(new) - counted(old)
+        new_size = size_of(new)
+        old_size = size_of(old)
+        growth = new_size - old_size
+        is_counted = self.table.is_counted
+        counted_growth = is_counted(new) * new_size - is_counted(old) * old_size
         # After a deletion, a hidden row may begin to count, but takes no more memory.
         if written.value is not None and (growth > 0 or counted_growth > 0):
             if not self._fits(growth, counted_growth):

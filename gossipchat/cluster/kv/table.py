@@ -74,16 +74,20 @@ class Table:
     def read_prefix(self, prefix: str, wall_ms: int) -> list[Row]:
         """Return the rows under a prefix that can be read at a time, sorted by key."""
         rows = self._with_values.under(prefix)
-        return [row for row in rows if self._is_readable_at(row, wall_ms)]
+        # This is ``_is_readable_at``, whose call would take most of the time.
+        return [
+            row
+            for row in rows
+            if row.expires_ms > wall_ms and (not row.is_owned or row.run in self._runs)
+        ]
 
     def is_readable(self, row: Row) -> bool:
         """Return whether a row's value could be read at the last call of ``expire``."""
         return self._is_readable_at(row, self._wall_ms)
 
-    def counted_size_of(self, row: Row | None) -> int:
-        """Return the bytes that a row would add to ``counted_size``."""
-        is_visible = row is not None and self.is_readable(row)
-        return size_of(row) if is_visible else _permanent_size(row)
+    def is_counted(self, row: Row | None) -> bool:
+        """Return whether a row would add to ``counted_size``."""
+        return row is not None and (row.horizon_ms == FOREVER or self.is_readable(row))
 
     def reported(self, key: str) -> Row | None:
         """Return a key's row in ``live``, unless it has expired."""
@@ -106,8 +110,6 @@ class Table:
         fingerprint = _fingerprint(row)
         self._buckets[bucket][row.key] = fingerprint
         self.hashes[bucket] ^= fingerprint
-        self.size += size_of(row)
-        self.counted_size += _permanent_size(row)
         self._rows[row.key] = row
         if row.value is None:
             self._with_values.discard(row.key)
@@ -116,14 +118,15 @@ class Table:
         if row.is_owned:
             self._owned.add(row)
         self._show_or_hide(row)
+        self._count(row, +1)
         self.on_row(row.key)
 
     def remove(self, key: str) -> None:
         """Remove a key's row, if it has one, because the table's original has."""
         if key in self._rows:
-            self._hide(key)
-            self._horizons.set(key, FOREVER)
             self._pop(key)
+            self._horizons.set(key, FOREVER)
+            self._hide(key)
 
     def take_changed(self) -> tuple[str, ...]:
         """Return the keys whose readable value has changed since the last call."""
@@ -172,12 +175,10 @@ class Table:
             # The clock was set back, so some values were hidden too early.
             for row in self:
                 if self._wall_ms < row.expires_ms <= previous_ms:
-                    self._show_or_hide(row)
-        for key in self._expiries.take_due(wall_ms):
-            self._hide(key)
-        for key in self._owned.take_due():
+                    self._review(row)
+        for key in self._expiries.take_due(wall_ms) + self._owned.take_due():
             if key in self._rows:
-                self._show_or_hide(self._rows[key])
+                self._review(self._rows[key])
 
     def purge(self, until_ms: int) -> list[Row]:
         """Remove and return the invisible rows whose horizon has passed by a time."""
@@ -194,10 +195,24 @@ class Table:
         if row is not None:
             bucket = bucket_of(key)
             self.hashes[bucket] ^= self._buckets[bucket].pop(key)
-            self.size -= size_of(row)
-            self.counted_size -= _permanent_size(row)
+            self._count(row, -1)
             if row.is_owned:
                 self._owned.remove(row)
+
+    def _count(self, row: Row, sign: int) -> None:
+        """Add a key's current row to the three sizes, or subtract it from them."""
+        size = sign * size_of(row)
+        self.size += size
+        is_live = row.key in self.live
+        if is_live:
+            self.live_size += size
+        if is_live or row.horizon_ms == FOREVER:
+            self.counted_size += size
+
+    def _review(self, row: Row) -> None:
+        self._count(row, -1)
+        self._show_or_hide(row)
+        self._count(row, +1)
 
     def _is_readable_at(self, row: Row, wall_ms: int) -> bool:
         if row.is_owned and row.run not in self._runs:
@@ -206,23 +221,18 @@ class Table:
 
     def _show_or_hide(self, row: Row) -> None:
         if not self.is_readable(row):
+            self._horizons.set(row.key, row.horizon_ms)
             self._hide(row.key)
             return
         shown = self.live.get(row.key)
         self.live[row.key] = row
-        self.live_size += size_of(row) - size_of(shown)
-        self.counted_size += _temporary_size(row) - _temporary_size(shown)
         self._expiries.set(row.key, row.expires_ms)
         self._horizons.set(row.key, FOREVER)
         if shown is None or shown.value != row.value:
             self._changed[row.key] = None
 
     def _hide(self, key: str) -> None:
-        self._horizons.set(key, self._rows[key].horizon_ms)
-        shown = self.live.pop(key, None)
-        if shown is not None:
-            self.live_size -= size_of(shown)
-            self.counted_size -= _temporary_size(shown)
+        if self.live.pop(key, None) is not None:
             self._expiries.set(key, FOREVER)
             self._changed[key] = None
 
@@ -230,14 +240,6 @@ class Table:
 def bucket_of(key: str) -> int:
     """Return the index of the bucket that a key belongs to."""
     return crc32(key.encode()) % ROW_BUCKETS
-
-
-def _permanent_size(row: Row | None) -> int:
-    return size_of(row) if row is not None and row.horizon_ms == FOREVER else 0
-
-
-def _temporary_size(row: Row | None) -> int:
-    return size_of(row) - _permanent_size(row)
 
 
 def _fingerprint(row: Row) -> int:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -115,7 +115,7 @@ class KeyValueService(StoreReader):
         self._has_file = bool(stored.counters.get(KV_FILE_COUNTER))
         self._reactor = member.transport.reactor
         self._file: KeyValueFile | None = None
-        self._file_lock = DeferredLock()
+        self._latest_save: Deferred[None] = succeed(None)
         self._queue: deque[tuple[events.Write, OnWritten]] = deque()
         self._is_saving = False
         """Whether ``_finish_save`` is due, and will take the queued writes."""
@@ -332,9 +332,10 @@ class KeyValueService(StoreReader):
         self._is_closed = True
         self.take_writes()
         self._progress.notify(None)
-        if self._file is not None or self._file_lock.locked:
+        await self._latest_save
+        if self._file is not None:
             in_thread = self._member.transport.in_thread
-            await self._file_lock.run(in_thread, self._close_file, self.machine.marks())
+            await in_thread(self._close_file, self.machine.marks())
 
     # --- The file ---------------------------------------------------------------------
 
@@ -394,9 +395,8 @@ class KeyValueService(StoreReader):
             call_later = self._member.transport.call_later
             call_later(0, self._finish_save, events.SaveFinished())
             return
-        in_thread = self._member.transport.in_thread
-        saving = self._file_lock.run(in_thread, self._write_file, change)
-        saving.addCallback(self._finish_save)
+        saving = self._member.transport.in_thread(self._write_file, change)
+        self._latest_save = saving.addCallback(self._finish_save)
 
     def _write_file(self, change: events.SaveRows) -> events.SaveFinished:
         try:
