@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.system.wall_clock import wall_ms
 from gossipchat.cluster.kv.table import Table
-from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe, Watchers
+from gossipchat.cluster.member.async_utils import CoalescedCall, Unsubscribe
 from gossipchat.cluster.wire.frames import FOREVER, Row
 
 PAGE_SIZE = 64
@@ -73,10 +73,13 @@ class PrefixWatchers:
         self._lengths: Counter[int] = Counter()
         """The number of watchers for each length of prefix."""
 
-    def add(self, prefix: str, watcher: KeysWatcher) -> Unsubscribe:
+    def add(self, prefix: str, watcher: KeysWatcher) -> None:
         """Subscribe a watcher to the keys under a prefix."""
         self._updates.put(partial(self._insert, prefix, watcher))
-        return lambda: self._updates.put(partial(self._remove, prefix, watcher))
+
+    def remove(self, prefix: str, watcher: KeysWatcher) -> None:
+        """Unsubscribe a watcher, if it is subscribed."""
+        self._updates.put(partial(self._remove, prefix, watcher))
 
     def apply_updates(self) -> None:
         """Carry out the queued calls. Call this on the reactor."""
@@ -128,11 +131,10 @@ class KeyWatch:
         prefix: str,
         reactor: IReactorTime,
     ) -> None:
-        self._live = table.live
         self._table = table
         self._changes = changes
         self._prefix = prefix
-        self._readers: Watchers[KeyChange] = Watchers()
+        self._reader: Callable[[KeyChange], None] | None = None
         self._pending: OrderedDict[str, None] = OrderedDict()
         self._present: set[str] = set()
         """The keys that the reader believes to have a value."""
@@ -144,14 +146,9 @@ class KeyWatch:
 
     def add(self, reader: Callable[[KeyChange], None]) -> Unsubscribe:
         """Set the function that receives the changes. Any thread may call this."""
-        stop_reading = self._readers.add(reader)
-        stop_following = self._changes.add(self._prefix, self._note_changes)
-
-        def unsubscribe() -> None:
-            stop_following()
-            stop_reading()
-
-        return unsubscribe
+        self._reader = reader
+        self._changes.add(self._prefix, self._note_changes)
+        return self._unsubscribe
 
     def request_more(self) -> None:
         """Pass on a few changes as soon as there are any. Call this on the reactor."""
@@ -173,18 +170,22 @@ class KeyWatch:
         self._on_finished = on_finished
         self._schedule()
 
+    def _unsubscribe(self) -> None:
+        self._reader = None
+        self._changes.remove(self._prefix, self._note_changes)
+
     def _note_changes(self, keys: Iterable[str]) -> None:
         if self._on_finished is not None:
             return
         for key in keys:
             self._pending[key] = None
-        needed = len(self._live) + len(self._present)
+        needed = len(self._table.live) + len(self._present)
         if len(self._pending) > 2 * needed + MAX_PASSING_KEYS:
             # A reader that has never heard of a key loses nothing by missing its end.
             self._pending = OrderedDict.fromkeys(
                 key
                 for key in self._pending
-                if key in self._live or key in self._present
+                if key in self._table.live or key in self._present
             )
         self._schedule()
 
@@ -205,7 +206,8 @@ class KeyWatch:
         if page:
             self._is_wanted = False
         for change in page:
-            self._readers.notify(change)
+            if (reader := self._reader) is not None:
+                reader(change)
         if self._on_finished is not None and not self._pending:
             self._on_finished()
 

@@ -106,7 +106,11 @@ def test_change_calls_only_the_watchers_of_its_prefixes_in_their_order() -> None
     calls: list[tuple[str, list[str]]] = []
 
     def watch(prefix: str) -> Callable[[], None]:
-        return watchers.add(prefix, lambda keys: calls.append((prefix, keys)))
+        def watcher(keys: list[str]) -> None:
+            calls.append((prefix, keys))
+
+        watchers.add(prefix, watcher)
+        return lambda: watchers.remove(prefix, watcher)
 
     for prefix in ("a/1", "", "a/", "a/12", *(f"c/{each}" for each in range(100))):
         watch(prefix)
