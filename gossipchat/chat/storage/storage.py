@@ -52,7 +52,7 @@ from gossipchat.chat.storage.opening import OpenedDatabase, open_or_replace
 from gossipchat.chat.storage.private_rooms.room_records import RoomRecords
 from gossipchat.chat.storage.startup import StoredState
 from gossipchat.chat.storage.writing import revisions
-from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.chat.storage.writing.batch_writer import rename_feed, write_request
 from gossipchat.chat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
 from gossipchat.chat.storage.writing.facts import (
     MAX_MEMBER_BYTES,
@@ -255,7 +255,7 @@ class Storage:
         Requests complete in the order in which they were made. If a local batch fails,
         the later batches that chain to it fail too.
         """
-        self._queue_write(partial(write_batches, self._tables, request), done)
+        self._queue_write(partial(write_request, self._tables, request), done)
 
     def execute(
         self,

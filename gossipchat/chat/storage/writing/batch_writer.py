@@ -51,6 +51,18 @@ _ADD_USAGE = (
 )
 
 
+def write_request(tables: LogTables, request: Persist) -> events.Persisted:
+    """Store batches like ``write_batches``, with fewer statements for broadcasts."""
+    # Beside a thread that computes, each statement waits for the GIL several times.
+    if request.is_local and len(request.batches) == 1 and not request.history:
+        (stored,) = request.batches
+        if len(stored.broadcasts) == stored.batch.count:
+            first_n = tables.counters.next_n
+            news = write_broadcasts(tables, stored, request.arrived_ms)
+            return events.Persisted(number=request.number, first_n=first_n, news=news)
+    return write_batches(tables, request)
+
+
 def write_batches(tables: LogTables, request: Persist) -> events.Persisted:
     """
     Store batches together with their messages.

@@ -5,12 +5,17 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.base.errors import StorageError
 from gossipchat.chat.protocol.core.events import News, Persist, StoredBatch
 from gossipchat.chat.storage.messages.broadcasts import RANDOM_BITS
 from gossipchat.chat.storage.schema import SCHEMA
-from gossipchat.chat.storage.writing.batch_writer import write_batches, write_broadcasts
+from gossipchat.chat.storage.writing.batch_writer import (
+    write_batches,
+    write_broadcasts,
+    write_request,
+)
 from gossipchat.chat.storage.writing.tables import LogTables
 from gossipchat.cluster.effects import HistoryEnd
 from gossipchat.cluster.log.entry import BROADCAST_KIND, Entry
@@ -104,6 +109,23 @@ def test_next_batch_of_a_complete_feed_does_not_load_the_news_queue() -> None:
         write_broadcasts(tables, broadcasts_by(author, order_key=2), WALL)
 
     assert sum("news_feeds" in statement for statement in statements) == 1
+
+
+def test_request_of_local_broadcasts_skips_the_searches_for_chat() -> None:
+    stored = broadcasts_by(make_author(), order_key=1, entries=2)
+    request = Persist(number=7, batches=(stored,), is_local=True, arrived_ms=WALL)
+    results = []
+    statements: list[list[str]] = []
+    for write in (write_batches, write_request):
+        tables = new_tables()
+        statements.append([])
+        tables.database.set_trace_callback(statements[-1].append)
+        with closing(tables.database):
+            results.append(replace(write(tables, request), news=News()))
+
+    assert results[0] == results[1]
+    assert any("room_senders" in each for each in statements[0])
+    assert not any("room_senders" in each for each in statements[1])
 
 
 def test_write_broadcasts_refuses_a_batch_that_leaves_a_gap() -> None:
