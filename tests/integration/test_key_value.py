@@ -2,11 +2,13 @@
 
 import asyncio
 import time
+from functools import partial
 from pathlib import Path
 from queue import Queue
 from typing import Any
 
 import pytest
+from twisted.internet.defer import gatherResults
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from gossipchat import (
@@ -19,6 +21,8 @@ from gossipchat import (
     UsageError,
     WaitTimeoutError,
 )
+from gossipchat.cluster.kv.events import Write, WriteResult
+from gossipchat.cluster.member.key_value import MAX_QUEUED_WRITES
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
 from tests.modes import InChildProcesses
 from tests.reactors import reactor
@@ -351,6 +355,68 @@ class FileTests(KeyValueTestCase):
 
         self.assertEqual(copy.get("key"), b"value")
         self.assertIn("kv.db.damaged-1", (await warning_texts(bob))["data_damaged"])
+
+
+class QueueTests(KeyValueTestCase):
+    """Each test's first write starts a transaction, behind which the others wait."""
+
+    async def test_writes_during_a_transaction_wake_nobody_and_keep_their_order(
+        self,
+    ) -> None:
+        member, store = await self.open_store("alice", data=self.make_directory())
+        service = member._lifecycle.running().kv
+        results: list[WriteResult] = []
+        store.put("key", b"first")
+
+        wakeups = [
+            service.queue_write(Write(key="key", value=value), results.append)
+            for value in (None, None, b"last")
+        ]
+
+        self.assertEqual(wakeups, [False] * 3)
+        await wait_until(lambda: results)
+        self.assertEqual(results, [True, False, False])
+        self.assertEqual(store.get("key"), b"last")
+
+    async def test_full_store_refuses_a_long_queue_without_waiting_for_the_disk(
+        self,
+    ) -> None:
+        _, store = await self.open_store(
+            "alice", overrides={"kv": {"max_bytes": 40_000}}
+        )
+        store.put("first", bytes(30_000))
+        errors: list[object] = []
+
+        for number in range(MAX_QUEUED_WRITES + 1):
+            store.put(str(number), bytes(30_000)).addErrback(errors.append)
+
+        self.assertEqual(len(errors), MAX_QUEUED_WRITES + 1)
+
+    async def test_flush_and_leave_include_the_queued_writes(self) -> None:
+        alice, copy = await self.open_store("alice")
+        bob, store = await self.open_store("bob", alice, data=self.make_directory())
+
+        for value, finish in ((b"flushed", store.flush), (b"left", bob.leave)):
+            writes = [store.put(key, value) for key in "ab"]
+            await finish()
+            self.assertEqual(copy.items(), [("a", value), ("b", value)])
+            await gatherResults(writes)
+
+    async def test_abort_ends_every_write_with_an_outcome_that_is_true(self) -> None:
+        data = self.make_directory()
+        member, store = await self.open_store("alice", data=data)
+        outcomes: dict[str, Any] = {}
+        for key in "ab":
+            store.put(key, b"").addBoth(partial(outcomes.__setitem__, key))
+
+        await member.abort()
+
+        copy = await (await self.restart("alice", data)).kv()
+        self.assertEqual(outcomes.keys(), {"a", "b"})
+        if outcomes["b"] is None:
+            self.assertEqual(copy.get("b"), b"")
+        elif outcomes["b"].check(UsageError):
+            self.assertIsNone(copy.get("b"))
 
 
 class ThreadedTests(IntegrationTestCase):

@@ -10,7 +10,7 @@ import pytest
 from gossipchat.base.errors import StorageError
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.cluster.kv.events import Marks, SavedRows, SaveRows
-from gossipchat.cluster.member.kv_file import KeyValueFile
+from gossipchat.cluster.member.kv_file import ROWS_PER_STATEMENT, KeyValueFile
 from gossipchat.cluster.wire.frames import Row
 from tests.unit.cluster.kv.builders import row
 
@@ -49,6 +49,39 @@ def test_rows_are_replaced_purged_and_loaded_again(path: Path) -> None:
     assert saved.marks.order_key == 2**64 - 1
     assert damaged_copy is None
     assert IS_WINDOWS or path.stat().st_mode & 0o777 == 0o600
+
+
+def test_run_of_writes_takes_one_statement_each_and_leaves_valid_marks(
+    path: Path,
+) -> None:
+    rows = tuple(row(str(number)) for number in range(2 * ROWS_PER_STATEMENT + 1))
+    statements: list[str] = []
+
+    def count_statements(
+        order_key: int, size: int, *, unconfirmed_from: int, purged_until_ms: int = 0
+    ) -> int:
+        statements.clear()
+        marks = Marks(order_key=order_key, unconfirmed_from=unconfirmed_from)
+        file.save(
+            SaveRows(purged_until_ms=purged_until_ms, rows=rows[:size], marks=marks)
+        )
+        return len(statements)
+
+    with closing(KeyValueFile(path)) as file:
+        count_statements(1, len(rows), unconfirmed_from=1)
+        assert file._connection is not None
+        file._connection.set_trace_callback(statements.append)
+
+        assert count_statements(2, 1, unconfirmed_from=1) == 1
+        assert count_statements(3, 32, unconfirmed_from=1) == 1
+        count_statements(4, 1, unconfirmed_from=4)
+        assert load(path)[0].marks == Marks(order_key=4, unconfirmed_from=4)
+        # A purged row no longer tells the next run its order key.
+        count_statements(5, 1, unconfirmed_from=4, purged_until_ms=1)
+
+    saved, _ = load(path)
+    assert saved.marks == Marks(order_key=5, unconfirmed_from=4)
+    assert set(saved.rows) == set(rows)
 
 
 def test_file_stops_growing_while_keys_come_and_go(path: Path) -> None:
