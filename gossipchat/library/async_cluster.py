@@ -448,7 +448,7 @@ class AsyncKeyValueStore(BaseStore):
     @public_api
     async def flush(self, timeout: float | None = WAIT_TIMEOUT) -> None:
         """Wait until another member has stored the writes made before this call."""
-        await self._cluster._call(self._operations.flush, timeout)
+        await self._cluster._call(self._cluster._operations._flush_store, timeout)
 
     def _write(self, write: Write) -> Awaitable[WriteResult]:
         inbox = self._cluster._inbox_of(asyncio.get_running_loop())

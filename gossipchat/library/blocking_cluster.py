@@ -736,7 +736,7 @@ class KeyValueStore(BaseStore):
             WaitTimeoutError: No member has confirmed them in time. They are delivered
                 later, if this member keeps running or has a data directory.
         """
-        self._cluster._call(self._operations.flush, timeout)
+        self._cluster._call(self._cluster._operations._flush_store, timeout)
 
     def _write(self, write: Write) -> bool:
         check_may_block()

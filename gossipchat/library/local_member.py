@@ -11,6 +11,7 @@ from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.changes import UserEvent
 from gossipchat.cluster.member.key_value import OnWritten
+from gossipchat.cluster.member.kv_watch import StoreReader
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
@@ -19,10 +20,9 @@ from gossipchat.library.keys.local_keys import LocalKeys
 from gossipchat.library.keys.member_view import FollowingView
 from gossipchat.library.lifecycle import Lifecycle
 from gossipchat.library.local_tasks import LocalTasks
-from gossipchat.library.operations import Operations, require_log
+from gossipchat.library.operations import Operations, load_store, require_log
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.requests import send_call
-from gossipchat.library.store_operations import LoadedStore, load_store
 from gossipchat.library.subscriptions import PagedSource
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class LocalMember:
 
     def load_store(
         self, seconds: float | None, require: Sequence[str], *, stale: bool
-    ) -> Deferred[LoadedStore]:
+    ) -> Deferred[StoreReader]:
         """Wait until the key-value store is loaded."""
         return load_store(self.lifecycle, seconds, require, stale=stale)
 

@@ -14,6 +14,7 @@ from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Watchers
 from gossipchat.cluster.member.changes import UserEvent
 from gossipchat.cluster.member.key_value import OnWritten
+from gossipchat.cluster.member.kv_watch import StoreReader
 from gossipchat.cluster.requests.events import Call, CancelCall
 from gossipchat.library.broadcasts.call import BroadcastCall
 from gossipchat.library.broadcasts.message import BroadcastMessage
@@ -22,7 +23,6 @@ from gossipchat.library.keys.ownership import KeySource
 from gossipchat.library.operations import Operations
 from gossipchat.library.queries import TaskSource
 from gossipchat.library.stages import BaseLifecycle
-from gossipchat.library.store_operations import LoadedStore
 from gossipchat.library.subscriptions import PagedSource
 
 
@@ -64,7 +64,7 @@ class MemberAccess(Protocol):
 
     def load_store(
         self, seconds: float | None, require: Sequence[str], *, stale: bool
-    ) -> Deferred[LoadedStore]:
+    ) -> Deferred[StoreReader]:
         """Wait until the key-value store is loaded."""
 
     def queue_write(self, write: Write, on_written: OnWritten) -> None:

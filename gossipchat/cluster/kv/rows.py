@@ -35,7 +35,8 @@ def merge(ours: Row | None, theirs: Row) -> Row:
     """Return the row with the higher version, and give it the later horizon."""
     if ours is None:
         return theirs
-    winner = theirs if _beats(theirs, ours) else ours
+    is_newer = theirs.order_key > ours.order_key
+    winner = theirs if is_newer else max(ours, theirs, key=_rank)
     horizon_ms = max(ours.horizon_ms, theirs.horizon_ms)
     # The table's indexes refer to our key, and each would keep its own copy alive.
     return replace(winner, key=ours.key, horizon_ms=horizon_ms)
@@ -50,9 +51,9 @@ def supersede(ours: Row | None, theirs: Row) -> Row:
     because it depends on which rows meet. The longer horizon spreads like any other.
     """
     merged = merge(ours, theirs)
-    if ours is None:
+    if ours is None or not (ours.is_owned or theirs.is_owned):
         return merged
-    loser = theirs if _beats(ours, theirs) else ours
+    loser = min(ours, theirs, key=_rank)
     # A restarted member registers its values again. If that made them permanent, every
     # deploy would leave a row for each user who was online.
     is_restart = merged.is_owned and merged.writer == loser.writer
@@ -132,16 +133,11 @@ def checked_write(
     return Write(key=key, value=value, ttl=ttl, is_owned=is_owned)
 
 
-def _beats(row: Row, other: Row) -> bool:
-    if row.order_key != other.order_key:
-        return row.order_key > other.order_key
-    return _rank(row) > _rank(other)
-
-
 def _rank(row: Row) -> tuple[int | bytes | str, ...]:
     # An extended lease has the same version, and wins by its expiry. The other fields
     # decide between two copies of a process that was cloned with its memory.
     return (
+        row.order_key,
         row.run,
         row.expires_ms,
         row.value or b"",

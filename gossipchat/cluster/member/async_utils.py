@@ -5,7 +5,9 @@ Helpers for callbacks and Deferreds.
 merges repeated requests for the same work.
 """
 
+from collections import deque
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial, wraps
 from importlib import import_module
 from typing import Any, Generic, ParamSpec, TypeVar, cast
@@ -167,6 +169,15 @@ async def poll_until(
     while not condition() and reactor.seconds() < deadline:
         await deferLater(reactor, POLL_INTERVAL)
     return condition()
+
+
+def take_all(queue: deque[T]) -> list[T]:
+    """Remove and return a queue's items, while other threads may add or take some."""
+    taken = []
+    with suppress(IndexError):
+        for _ in range(len(queue)):
+            taken.append(queue.popleft())
+    return taken
 
 
 def call_if_overdue(

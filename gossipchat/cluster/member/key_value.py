@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail, succeed
@@ -38,7 +37,7 @@ from gossipchat.cluster.kv.config import HARD_LIMIT_FACTOR, KvConfig
 from gossipchat.cluster.kv.loading import LOST_COPY_TIMEOUT, ObstacleKind
 from gossipchat.cluster.kv.machine import KeyValue
 from gossipchat.cluster.kv.rows import check_key
-from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred
+from gossipchat.cluster.member.async_utils import Signal, Watchers, deferred, take_all
 from gossipchat.cluster.member.config.settings import MemberSettings
 from gossipchat.cluster.member.data_dir import KV_FILE_COUNTER
 from gossipchat.cluster.member.driver import Driver
@@ -251,18 +250,15 @@ class KeyValueService(StoreReader):
 
     def take_writes(self) -> None:
         """Pass on the queued writes. This must precede whatever has to include them."""
-        queued = []
         # Once the member's thread is ending, a caller's thread can be doing this too.
-        with suppress(IndexError):
-            for _ in range(len(self._queue)):
-                queued.append(self._queue.popleft())
+        queued = take_all(self._queue)
         if not queued:
             return
         writes, callbacks = zip(*queued, strict=True)
 
         def finish(results: list[events.WriteResult] | Failure) -> None:
             if isinstance(results, Failure):
-                results = [copy(results.value) for _ in callbacks]
+                results = [copy(cast(Exception, results.value)) for _ in callbacks]
             for on_written, result in zip(callbacks, results, strict=True):
                 on_written(result)
 

@@ -9,7 +9,6 @@ request, an ``Appender`` may take the place of the next ones, until the next pus
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from itertools import islice
 from threading import Lock
 
@@ -27,6 +26,7 @@ from gossipchat.chat.protocol.delivery.outgoing import (
     MAX_BATCH_BODY_BYTES,
     MAX_WAITING_BYTES,
 )
+from gossipchat.cluster.member.async_utils import take_all
 from gossipchat.library.broadcasts.call import BroadcastCall, finish_calls
 from gossipchat.library.public_errors import STOPPED
 
@@ -103,7 +103,7 @@ class CallQueue:
     def advance(self) -> None:
         """Accept the new calls, and start the next write unless one is in progress."""
         if self._is_closed:
-            finish_calls(_take_all(self._uncounted), UsageError(STOPPED))
+            finish_calls(take_all(self._uncounted), UsageError(STOPPED))
             return
         self._count_new_calls()
         if self._waiting and not self._is_writing:
@@ -167,7 +167,7 @@ class CallQueue:
     def _count_new_calls(self) -> None:
         with self._lock:
             self._accept_calls()
-            refused = _take_all(self._uncounted) if self._is_full else []
+            refused = take_all(self._uncounted) if self._is_full else []
             has_new_calls = self._has_new_calls
             self._has_new_calls = False
         if has_new_calls:
@@ -229,14 +229,5 @@ class CallQueue:
     def _fail_all(self, error: BaseException | None) -> None:
         with self._lock:
             self._waiting_bytes = 0
-            calls = _take_all(self._waiting) + _take_all(self._uncounted)
+            calls = take_all(self._waiting) + take_all(self._uncounted)
         finish_calls(calls, error)
-
-
-def _take_all(calls: deque[BroadcastCall]) -> list[BroadcastCall]:
-    taken = []
-    # Once the member's thread is ending, a caller's thread can be doing this too.
-    with suppress(IndexError):
-        for _ in range(len(calls)):
-            taken.append(calls.popleft())
-    return taken

@@ -21,6 +21,7 @@ from gossipchat.cluster.kv.events import Write
 from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers
 from gossipchat.cluster.member.changes import UserEvent
 from gossipchat.cluster.member.key_value import OnWritten
+from gossipchat.cluster.member.kv_watch import StoreReader
 from gossipchat.cluster.member.requests import OnResult
 from gossipchat.cluster.requests.events import Call, CallResult, CancelCall
 from gossipchat.library.argument_checks import check_since
@@ -38,7 +39,6 @@ from gossipchat.library.operations import Operations, require_log
 from gossipchat.library.options import MemberOptions
 from gossipchat.library.public_errors import deferred_api
 from gossipchat.library.stages import LifeStage
-from gossipchat.library.store_operations import LoadedStore, StoreOperations
 from gossipchat.library.subscriptions import ITEMS_DROPPED, PagedSource
 from gossipchat.library.threads.futures import LockFreeFuture
 from gossipchat.library.threads.member_thread import is_member_thread
@@ -64,7 +64,7 @@ class ChildMember:
         self.events: Watchers[UserEvent] = Watchers()
         self.tasks = ChildTasks(link, self._tell, when_responsive)
         self.keys = _ChildKeys(link)
-        self.operations = cast(Operations, _ForwardedOperations(link, Operations))
+        self.operations = cast(Operations, _ForwardedOperations(link))
         self._log_link = link if options.broadcasts else None
         self._store: ChildStore | None = None
         self._calls: dict[Hashable, LockFreeFuture[Answer]] = {}
@@ -91,15 +91,12 @@ class ChildMember:
 
     def load_store(
         self, seconds: float | None, require: Sequence[str], *, stale: bool
-    ) -> Deferred[LoadedStore]:
+    ) -> Deferred[StoreReader]:
         """Wait until the key-value store is loaded, and has been copied."""
 
-        def describe(_: object) -> LoadedStore:
+        def describe(_: object) -> StoreReader:
             self.lifecycle.readable()
-            operations = _ForwardedOperations(self._link, StoreOperations)
-            return LoadedStore(
-                cast(ChildStore, self._store), cast(StoreOperations, operations)
-            )
+            return cast(ChildStore, self._store)
 
         store = self._store
         has_keys = store is not None and None not in map(store.get, require)
@@ -290,20 +287,19 @@ class _ChildCursor:
 
 
 class _ForwardedOperations:
-    """Stands in for the child's ``Operations`` or ``StoreOperations``."""
+    """Stands in for the child's ``Operations``."""
 
-    def __init__(self, link: ChildLink, operations: type) -> None:
+    def __init__(self, link: ChildLink) -> None:
         self.link = link
-        self._operations = operations
 
     def __getattr__(self, method: str) -> Callable[..., Deferred[Any]]:
-        return partial(_forwarder(self._operations, method), self)
+        return partial(_forwarder(method), self)
 
 
 @cache
-def _forwarder(operations: type, name: str) -> Callable[..., Deferred[Any]]:
+def _forwarder(name: str) -> Callable[..., Deferred[Any]]:
     """Return a method whose arguments and result have the types of an operation's."""
-    method = getattr(operations, name)
+    method = getattr(Operations, name)
     (result_type,) = get_args(get_type_hints(method)["return"])
     parameters = signature(method)
     has_timeout = "timeout" in parameters.parameters
@@ -311,7 +307,7 @@ def _forwarder(operations: type, name: str) -> Callable[..., Deferred[Any]]:
     @deferred_api
     @wraps(method)
     def forward(self: _ForwardedOperations, *args: Any, **kwargs: Any) -> Deferred[Any]:
-        question = messages.Invoke(operations is StoreOperations, name, args, kwargs)
+        question = messages.Invoke(name, args, kwargs)
         if has_timeout:
             call = parameters.bind(self, *args, **kwargs)
             call.apply_defaults()

@@ -85,9 +85,8 @@ class AwaitReports(_Message):
 
 
 class Invoke(_Message):
-    """Call a method of ``Operations``, or of ``StoreOperations``."""
+    """Call a method of ``Operations``."""
 
-    is_for_store: bool
     method: str
     args: tuple[Any, ...]
     """These have been checked against the method's annotations."""

@@ -39,7 +39,6 @@ from gossipchat.library.child.sockets import (
 from gossipchat.library.local_member import LocalMember
 from gossipchat.library.operations import require_log
 from gossipchat.library.public_errors import public_error
-from gossipchat.library.store_operations import LoadedStore
 from gossipchat.library.threads.futures import LockFreeFuture
 from gossipchat.library.threads.private_reactor import PrivateReactor
 
@@ -248,9 +247,8 @@ class _Server:
                 return self._send_call(question)
             case messages.WriteKey(write):
                 return self._lifecycle.running().kv.write(write)
-            case messages.Invoke(is_for_store, method, args, kwargs):
-                target = self._store.operations if is_for_store else member.operations
-                return getattr(target, method)(*args, **kwargs)
+            case messages.Invoke(method, args, kwargs):
+                return getattr(member.operations, method)(*args, **kwargs)
             case messages.StartMember():
                 return self._lifecycle.start(self._reactor)  # type: ignore[arg-type, unused-ignore]
             case messages.LoadStore(seconds, require, stale):
@@ -287,8 +285,7 @@ class _Server:
 
         return self._lifecycle.running().requests.call(call).addCallback(unwrap)
 
-    def _follow_store(self, store: LoadedStore) -> None:
-        self._store = store
+    def _follow_store(self, _: object) -> None:
         self._reporter.follow_store(self._lifecycle.readable().kv.machine.table)
 
     def _open_cursor(self, question: messages.OpenCursor) -> None:
