@@ -413,25 +413,6 @@ class SubscriptionTests(HandoverTestCase):
 
         self.assertEqual(await self.count(), b"42")
 
-    async def test_write_that_is_still_queued_precedes_the_gain(self) -> None:
-        """The writes wait behind the first, and take several frames."""
-
-        def save(change: OwnershipChange[str]) -> None:
-            if change.lost:
-                for number in range(100):
-                    store.put(f"other/{number}", bytes(1000))
-                store.put(KEY, b"41")
-
-        old = self.create("second", data=self.make_directory())
-        old.cluster.subscribe_ownership(save, [KEY], WORKER)
-        await self.start(old)
-        store = await old.cluster.kv()
-        await self.count()
-
-        await self.start_follower("first")
-
-        self.assertEqual(await self.count(), b"42")
-
     async def test_first_call_of_kv_works_in_the_last_loss_under_a_service(
         self,
     ) -> None:

@@ -1,7 +1,9 @@
 """Test the key-value store through the library, on real sockets and files."""
 
 import asyncio
+import sqlite3
 import time
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from queue import Queue
@@ -9,6 +11,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import gatherResults
+from twisted.internet.task import deferLater
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from gossipchat import (
@@ -360,6 +363,13 @@ class FileTests(KeyValueTestCase):
 class QueueTests(KeyValueTestCase):
     """Each test's first write starts a transaction, behind which the others wait."""
 
+    async def open_store(
+        self, name: str, *seeds: TwistedCluster, **options: Any
+    ) -> tuple[TwistedCluster, TwistedKeyValueStore]:
+        opened = await super().open_store(name, *seeds, **options)
+        await deferLater(reactor, 0)  # Inside an event, no transaction starts at once.
+        return opened
+
     async def test_writes_during_a_transaction_wake_nobody_and_keep_their_order(
         self,
     ) -> None:
@@ -384,23 +394,41 @@ class QueueTests(KeyValueTestCase):
         _, store = await self.open_store(
             "alice", overrides={"kv": {"max_bytes": 40_000}}
         )
-        store.put("first", bytes(30_000))
+        first = store.put("first", bytes(30_000))
         errors: list[object] = []
 
         for number in range(MAX_QUEUED_WRITES + 1):
             store.put(str(number), bytes(30_000)).addErrback(errors.append)
 
         self.assertEqual(len(errors), MAX_QUEUED_WRITES + 1)
+        await first
 
     async def test_flush_and_leave_include_the_queued_writes(self) -> None:
         alice, copy = await self.open_store("alice")
         bob, store = await self.open_store("bob", alice, data=self.make_directory())
 
         for value, finish in ((b"flushed", store.flush), (b"left", bob.leave)):
+            await deferLater(reactor, 0)
             writes = [store.put(key, value) for key in "ab"]
             await finish()
             self.assertEqual(copy.items(), [("a", value), ("b", value)])
             await gatherResults(writes)
+
+    async def test_queued_write_precedes_a_command_for_the_handover(self) -> None:
+        """Otherwise, a key could move before a write that its callback has begun."""
+        data = self.make_directory()
+        member, store = await self.open_store("alice", data=data)
+        await store.put("key", b"old")
+        await deferLater(reactor, 0)
+
+        with closing(sqlite3.connect(data / "kv.db")) as other:
+            other.execute("BEGIN IMMEDIATE")
+            blocked = store.put("key", b"new")
+            queued = store.delete("missing")
+            member.subscribe_ownership(lambda _: None, ["key"])
+            await queued
+
+        await blocked  # The wait for the lock has not timed out.
 
     async def test_abort_ends_every_write_with_an_outcome_that_is_true(self) -> None:
         data = self.make_directory()
