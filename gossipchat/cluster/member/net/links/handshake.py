@@ -35,6 +35,10 @@ NO_CERTIFICATE_COMPRESSION = 1 << 33 | 1 << 34
 """OpenSSL's ``SSL_OP_NO_TX_CERTIFICATE_COMPRESSION`` and its ``RX`` counterpart, for
 which pyOpenSSL has no constants."""
 
+PARTIAL_WRITE_MODE = 1
+"""OpenSSL's ``SSL_MODE_ENABLE_PARTIAL_WRITE``, for which pyOpenSSL has no constant. It
+makes each record a call of its own, and each call has to win back the GIL."""
+
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
 
 MISMATCHES = {
@@ -176,9 +180,10 @@ def make_link_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:
 
     The application data of each connection must be its ``LinkScreen``.
     """
-    context = make_tls_context(key)
+    context: Any = make_tls_context(key)  # The type stubs are out of date.
+    context.clear_mode(PARTIAL_WRITE_MODE)
     context.set_keylog_callback(_give_secret_to_screen)
-    return context
+    return context  # type: ignore[no-any-return]
 
 
 def cluster_keys(net: NetContext) -> tuple[bytes, ...]:
