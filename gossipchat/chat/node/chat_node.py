@@ -7,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -54,16 +54,15 @@ from gossipchat.chat.node.services.people.accounts import RECORD_USE_INTERVAL, A
 from gossipchat.chat.node.services.people.choices import Target, newcomer_choices
 from gossipchat.chat.node.services.people.directory import PeopleService
 from gossipchat.chat.node.services.people.preferences import PreferenceFiles
-from gossipchat.chat.node.services.people.revocations import Revocations
+from gossipchat.chat.node.services.people.revocations import (
+    Revocations,
+    session_creators,
+)
 from gossipchat.chat.node.services.people.shared_preferences import SharedPreferences
-from gossipchat.chat.node.services.team.added_devices import AddedDevices
 from gossipchat.chat.node.services.team.enrollment import Enrollment
-from gossipchat.chat.node.services.team.host import Host, session_creators
 from gossipchat.chat.node.services.team.host_requests import HostRequests
-from gossipchat.chat.node.services.team.hosting import Hosting
 from gossipchat.chat.node.services.team.invites import InviteManager
 from gossipchat.chat.node.services.team.servers import Servers
-from gossipchat.chat.node.services.team.team_admin import TeamAdmin
 from gossipchat.chat.node.web_access import WebAccess
 from gossipchat.chat.protocol.core import events
 from gossipchat.chat.storage.messages.reader import Reader
@@ -75,6 +74,11 @@ from gossipchat.cluster.member.async_utils import Unsubscribe, Watchers, deferre
 from gossipchat.cluster.member.monitoring.warning_list import WarningReader
 from gossipchat.cluster.member.running import RunningMember
 from gossipchat.cluster.replication.events import BatchesErased
+
+if TYPE_CHECKING:
+    from gossipchat.chat.node.services.team.host import Host
+    from gossipchat.chat.node.services.team.hosting import Hosting
+    from gossipchat.chat.node.services.team.team_admin import TeamAdmin
 
 T = TypeVar("T")
 
@@ -348,8 +352,13 @@ class ChatNode:
 
     def _build_team(self) -> None:
         member = self.member
-        if chat_of(member.peer).people.roster is not None:
-            self.host = Host(self)
+        if chat_of(member.peer).people.roster is None:
+            return  # A node outside a team starts sooner without these modules.
+        from gossipchat.chat.node.services.team.host import Host
+        from gossipchat.chat.node.services.team.hosting import Hosting
+        from gossipchat.chat.node.services.team.team_admin import TeamAdmin
+
+        self.host = Host(self)
         if find_team(member.peer) is not None:
             self.team_admin = TeamAdmin(
                 member, team_of(member.peer), self.people, self._reactor, self.storage
@@ -395,6 +404,8 @@ class ChatNode:
         warnings.add_source(self._absence_warnings.problems)
         warnings.add_source(partial(self.push.problems, self.people.table))
         if find_team(peer) is not None and self.team_admin is not None:
+            from gossipchat.chat.node.services.team.added_devices import AddedDevices
+
             warnings.add_source(self.team_admin.warnings)
             added_devices = AddedDevices(self.member.key, team_of(peer), self.people)
             warnings.add_source(added_devices.problems)

@@ -131,12 +131,16 @@ class ChatConnection(ApiConnection):
 
 
 class _ChatRequests:
-    """Loads the chat's handlers on demand, which many nodes never need."""
+    """Loads the chat's handlers on demand. Many nodes need none, or only messages."""
 
     def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
         """Carry out a request, and return what its handler returns."""
         if name in cluster.HANDLERS:
             return cluster.HANDLERS.dispatch(caller, name, fields)
+        from gossipchat.server.api.handlers import messages
+
+        if name in messages.HANDLERS:
+            return messages.HANDLERS.dispatch(caller, name, fields)
         from gossipchat.server.api.chat_handlers import HANDLERS
 
         return HANDLERS.dispatch(caller, name, fields)

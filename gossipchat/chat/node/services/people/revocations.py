@@ -26,6 +26,7 @@ from twisted.logger import Logger
 from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import STATE_UNSAVED, Problem
+from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.cluster.member.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
@@ -42,6 +43,23 @@ _UNSAVED = (
 def remote_creator(device: AuthorKey, session: str | None = None) -> str:
     """Return the creator ID of another device, or of one of that device's sessions."""
     return device.hex() if session is None else f"{device.hex()}/{session}"
+
+
+def session_creators(roster: TeamRoster) -> set[str]:
+    """
+    Return the IDs of the devices whose sign-in links and sessions on a host are valid.
+
+    Someone who has lost their last computer needs their phone in order to link another,
+    so a removal can keep a device's sessions, for as long as its person is in the team.
+    """
+    former = {device for _, device in roster.former_devices}
+    # A stolen key can have several records, and any of them ends its sessions.
+    ended = {
+        device
+        for (person, device), record in roster.former_devices.items()
+        if not record.keeps_sign_ins or person not in roster.people
+    }
+    return {remote_creator(device) for device in (*roster.devices, *(former - ended))}
 
 
 def _origin(creator: str | None) -> str | None:

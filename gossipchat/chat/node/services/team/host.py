@@ -338,23 +338,6 @@ class Host:
             raise RefusedError("the host has yet to receive the change; try again soon")
 
 
-def session_creators(roster: TeamRoster) -> set[str]:
-    """
-    Return the IDs of the devices whose sign-in links and sessions on a host are valid.
-
-    Someone who has lost their last computer needs their phone in order to link another,
-    so a removal can keep a device's sessions, for as long as its person is in the team.
-    """
-    former = {device for _, device in roster.former_devices}
-    # A stolen key can have several records, and any of them ends its sessions.
-    ended = {
-        device
-        for (person, device), record in roster.former_devices.items()
-        if not record.keeps_sign_ins or person not in roster.people
-    }
-    return {remote_creator(device) for device in (*roster.devices, *(former - ended))}
-
-
 def require_phone_only(roster: TeamRoster, person: Person) -> None:
     """Raise ``RefusedError`` unless an admin may issue a sign-in link for a person."""
     if person.id not in roster.people:
