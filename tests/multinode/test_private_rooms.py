@@ -1420,9 +1420,9 @@ def test_large_room_is_loaded_over_several_turns_but_completely_before_sending()
     removals = [
         sign_under(ann.signing_key, grant_of(ann), key, None) for key in strangers
     ]
-    bob.receive([ann.forge(*map(entry_of, removals))])
 
-    (write,) = bob.begin_writes(ann.forge(ann.change(cat, None)))
+    batch = ann.forge(*map(entry_of, removals), ann.change(cat, None))
+    (write,) = bob.begin_writes(batch)
     bob.chat.handle(write_batches(bob.tables, write), effects.Moment(1.0, WALL))
     assert bob.members() == "ann bob cat"
 

@@ -160,7 +160,7 @@ def test_invitation_signed_with_part_of_the_roster_is_the_same_as_with_all(
                 )
                 for each in (
                     roster.roster,
-                    roster.roster_for_signing(node.owner, person),
+                    node.access.known(ROOM).roster_for_signing(node.owner, person),
                 )
             )
             assert part.encoded == whole.encoded

@@ -321,7 +321,7 @@ class RoomSource:
         return ()
 
     def records(
-        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey
+        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey, after: int = 0
     ) -> Iterable[StoredRecord]:
         """Return a device's records under a grant, without any keys it has replaced."""
         return ()

@@ -24,8 +24,9 @@ membership that it ended stays ended.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
 from hashlib import sha256
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypeVar
 
 from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
@@ -38,11 +39,7 @@ from gossipchat.chat.team.encryption_keys import Readers, SignedEncryptionKey
 from gossipchat.chat.team.identity.people import People
 from gossipchat.chat.team.person import OWNER, CheckedAccountId, person_id
 from gossipchat.chat.team.roster.admins import admins_of
-from gossipchat.chat.team.roster.evaluation import (
-    TeamRoster,
-    evaluate,
-    evaluate_in_steps,
-)
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate_in_steps
 from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     RosterGrant,
@@ -94,6 +91,9 @@ _SHARED_KEY_CLUSTER = Team(
 MembershipId = tuple[PersonId, bytes]
 """A person and the ID of one of their invitations. The ID alone is not enough, because
 an admin can sign a grant that names someone else's invitation."""
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
 
 
 class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -164,7 +164,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return not (self.is_leave or self.is_continuation)
 
 
-class RoomStatement(Struct, frozen=True, kw_only=True):
+class RoomStatement(Struct, frozen=True, kw_only=True, dict=True):
     """
     A signed statement that invites, removes or changes the role of a room member.
 
@@ -226,7 +226,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         """The statement's hash."""
         return self.signed.id
 
-    @property
+    @cached_property
     def person(self) -> PersonId:
         """The person whom the statement is about."""
         return self.grant.person
@@ -236,12 +236,12 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         """Whether the statement invites a person or changes their role."""
         return self.terms.is_grant and self.grant.role is not None
 
-    @property
+    @cached_property
     def invitation(self) -> bytes:
         """The ID of the invitation that brought the affected person into the room."""
         return self.terms.invitation or self.id
 
-    @property
+    @cached_property
     def membership(self) -> MembershipId:
         """
         The affected room membership, as a person and the ID of their invitation.
@@ -266,7 +266,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         """Return the current devices of the person whom this statement is about."""
         if self._is_on_team_roster(people):
             return people.devices.of(self.person)
-        return tuple(filter(people.devices.is_admitted, self._host()))
+        return tuple(filter(people.devices.is_admitted, self._host))
 
     def all_devices(self, people: People) -> tuple[AuthorKey, ...]:
         """
@@ -275,7 +275,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         if self._is_on_team_roster(people):
             former = people.devices.former_of(self.person)
             return (*people.devices.of(self.person), *former)
-        return self._host()
+        return self._host
 
     def encryption_keys(self, people: People) -> Readers:
         """Return the public encryption keys of the person's current devices."""
@@ -318,6 +318,7 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         host = self.terms.host
         return people.roster is not None and (host is None or host.account == OWNER)
 
+    @cached_property
     def _host(self) -> tuple[AuthorKey, ...]:
         if self.terms.host is None:
             return ()
@@ -408,11 +409,7 @@ class RoomRoster:
         lapsed_endings: For each membership that was ended only by a device since
             removed from the team, the statement that ended it.
         members: The grant of each person who has not left and still has a device.
-        readers: The devices of the members.
         local_grants: The latest grant of each local person who was ever invited.
-        local_invitations_with_history: The invitations with history that this node has
-            signed, and whose invitees and inviters have been members ever since.
-        audience: A hash that changes whenever the room needs new keys.
     """
 
     def __init__(
@@ -426,6 +423,7 @@ class RoomRoster:
         self.roster = roster
         self.statements = statements
         self._people = people
+        self._local_key = local_key
         self._with_lapsed = (with_lapsed or self).statements
         self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
         self._cutoffs: dict[bytes, dict[FeedId, tuple[Anchor, ...]]] = {}
@@ -437,9 +435,11 @@ class RoomRoster:
         self.lapsed_endings: dict[MembershipId, RoomStatement] = {}
         if with_lapsed is not None:
             self._keep_ended(with_lapsed)
-        self.members: dict[PersonId, RoomStatement] = {}
-        self.readers: set[AuthorKey] = set()
-        self._find_members()
+        self.members = {
+            person: grant
+            for person, grant in self.decisions.items()
+            if not self._ending_of(grant) and grant.devices(people)
+        }
         self._admins = admins_of(roster)
 
         ever_local = (with_lapsed or self)._grants_for(local_key)
@@ -455,8 +455,38 @@ class RoomRoster:
             for item in sorted(local, key=lambda item: item.id in statements)
         }
         self._earliest_starts = _earliest_starts(ever_local)
-        self.local_invitations_with_history = self._invitations_with_history(local_key)
-        self.audience = self._hash_audience(with_lapsed or self)
+
+    def inherit(self, earlier: RoomRoster) -> None:
+        """Copy everyone else's results from a roster without lapsed statements."""
+        ids = self.statements
+        people = {item.person for item in ids.values()}
+        old = earlier.roster
+        new = self.roster
+        signers = {**(old.team.signers or {}), **(new.team.signers or {})}
+        void = [item for item in old.void if item.statement.id not in ids]
+        self.roster = replace(
+            new,
+            team=replace(new.team, signers=signers),
+            people=_patched(old.people, people, new.people),
+            in_force=_patched(old.in_force, people, new.in_force),
+            counting=_patched(old.counting, ids, new.counting),
+            retained=_patched(old.retained, ids, new.retained),
+            void=tuple(sorted([*void, *new.void], key=lambda item: item.statement.id)),
+        )
+        self.statements = {**earlier.statements, **ids}
+        self._with_lapsed = {**earlier.statements, **self._with_lapsed}
+        self._admins = _patched(earlier._admins, ids, self._admins)
+        self.decisions = _patched(earlier.decisions, people, self.decisions)
+        self.members = _patched(earlier.members, people, self.members)
+        self.leaves = earlier.leaves | self.leaves
+        self.local_grants = earlier.local_grants | self.local_grants
+        self._earliest_starts = earlier._earliest_starts | self._earliest_starts
+
+    @cached_property
+    def readers(self) -> set[AuthorKey]:
+        """The devices of the members."""
+        grants = self.members.values()
+        return {device for grant in grants for device in grant.devices(self._people)}
 
     def role_of(self, person: PersonId) -> TeamRank | None:
         """
@@ -466,25 +496,6 @@ class RoomRoster:
         """
         on_roster = self.roster.people.get(person)
         return None if on_roster is None else on_roster.role
-
-    def is_newcomer(self, person: PersonId) -> bool:
-        """Return whether no valid statement has ever invited or removed a person."""
-        return person not in (self.roster.team.signers or ())
-
-    def roster_for_signing(self, signer: PersonId, person: PersonId) -> TeamRoster:
-        """
-        Return as much of ``roster`` as decides a new grant about a person.
-
-        A newcomer's invitation replaces and ratifies nothing. It depends only on the
-        grants that give the signer their role, however large the room is.
-        """
-        roster = self.roster
-        if not self.is_newcomer(person):
-            return roster
-        grant = roster.counting[roster.people[signer].grant]
-        founding = roster.counting.get(grant.body.authority or grant.id, grant)
-        part = evaluate(roster.team, [founding, grant])
-        return part if part.people.get(signer) == roster.people[signer] else roster
 
     def encryption_keys(self) -> Readers:
         """Return the public encryption keys of the members' devices."""
@@ -544,7 +555,7 @@ class RoomRoster:
         if person not in self.members:
             return 0
         start = self.granted_start(self.members[person])
-        for other, earliest in self._earliest_starts.items():
+        for other, earliest in self._earliest_starts.items() if start else ():
             if other != person and earliest < start:
                 return start
         return 0
@@ -618,13 +629,6 @@ class RoomRoster:
         ending = decision and self.lapsed_endings.get(decision.membership)
         return None if ending is None or ending.terms.is_leave else ending
 
-    def _find_members(self) -> None:
-        for person, grant in self.decisions.items():
-            devices = () if self._ending_of(grant) else grant.devices(self._people)
-            if devices:
-                self.members[person] = grant
-                self.readers.update(devices)
-
     def _grants_for(self, node: AuthorKey) -> list[RoomStatement]:
         """Return the grants to the people who use or used a node, oldest first."""
         signers = self.roster.team.signers or {}
@@ -640,7 +644,8 @@ class RoomRoster:
         ]
         return sorted(grants, key=lambda item: (item.terms.order_key, item.id))
 
-    def _invitations_with_history(self, node: AuthorKey) -> list[RoomStatement]:
+    def local_invitations_with_history(self) -> list[RoomStatement]:
+        """Return this node's invitations with history, if neither party has left."""
         invitations = (
             self.statements.get(grant.invitation, grant)
             for grant in self.members.values()
@@ -649,14 +654,15 @@ class RoomRoster:
             item
             for item in invitations
             if item.terms.shares_history
-            and self._people.devices.node_of(item.signed.signer) == node
+            and self._people.devices.node_of(item.signed.signer) == self._local_key
             and item.person in self.members
             and self._is_current(self._authority_of(item))
         ]
 
-    def _hash_audience(self, with_lapsed: RoomRoster) -> bytes:
+    @cached_property
+    def audience(self) -> bytes:
         """
-        Hash everything that decides which devices may have been given a key.
+        A hash of everything that decides which devices may have been given a key.
 
         The current readers are not enough. A person who was invited and removed again,
         or a device that was linked and unlinked, may have received the key with the
@@ -669,7 +675,7 @@ class RoomRoster:
             in_team = None if team is None else team.people.get(person)
             team_grant = None if in_team is None else in_team.grant
             members.append([team_grant, sorted(grant.all_devices(self._people))])
-        statements = [sorted(self.statements), sorted(with_lapsed.statements)]
+        statements = [sorted(self.statements), sorted(self._with_lapsed)]
         encoded = msgpack.encode([statements, members, sorted(self.readers)])
         return sha256(encoded).digest()
 
@@ -742,6 +748,16 @@ class RoomRoster:
                     seen.add(id)
                     pending.append(self.statements[id])
         return removals
+
+
+def _patched(
+    old: Mapping[_K, _V], keys: Iterable[_K], new: Mapping[_K, _V]
+) -> dict[_K, _V]:
+    """Return ``old``, with the entries for some keys as they are in ``new``."""
+    result = {**old, **new}
+    for key in set(keys) - new.keys():
+        result.pop(key, None)
+    return result
 
 
 def _first_leaves(

@@ -1,7 +1,6 @@
 """One private room's statements, members and senders, as loaded from disk."""
 
 from collections.abc import Iterable
-from functools import cached_property
 from itertools import islice
 from math import ceil
 from typing import Annotated
@@ -36,16 +35,17 @@ from gossipchat.chat.protocol.core.room_roster import (
     RoomRoster,
     RoomStatement,
     Standing,
+    evaluate_room,
 )
+from gossipchat.chat.protocol.private_rooms.dependencies import StatementGraph
 from gossipchat.chat.room_names import RoomName
 from gossipchat.chat.team.identity.people import People
-from gossipchat.chat.team.roster.evaluation import evaluate
+from gossipchat.chat.team.roster.evaluation import TeamRoster, evaluate
 from gossipchat.chat.team.roster.statements import Team, TeamRank
 
 MAX_STATEMENT_BYTES = 32 * MIB
 """Memory limit for a room's statements. One person can use half of it, which is about
 3,000 changes, or three times what a room of 200 people needs in ten years."""
-
 
 ROOM_BYTES = 8000
 """Approximate memory for a room without any records."""
@@ -80,8 +80,8 @@ class KnownRoom:
     """
     Everything that this node knows about one private room.
 
-    ``RoomLoader`` fills in the statements, the roster and the snapshots, which do not
-    change afterward. If any of them is out of date, the room is loaded again.
+    ``RoomLoader`` fills in the statements, the roster and the snapshots, and adds those
+    that arrive later. After a change to the team, the room is loaded again.
 
     Args:
         id: The room's ID.
@@ -97,6 +97,13 @@ class KnownRoom:
         """The room's permanent name on this node, if a local person can read it."""
         self.is_stale = False
         """Whether the room's records, or the team, have changed since it was loaded."""
+        self.is_resumable = True
+        """Whether adding later records has the same result as loading it again."""
+        self.read_up_to: dict[tuple[str, bytes, AuthorKey], int] = {}
+        """The position of the last record that was read, by kind, grant and device."""
+        self.unauthorized_bytes = 0
+        self.is_summarized = False
+        """Whether the room's listed summary reflects all of its records."""
         self.is_reported = False
         """Whether storage has been told the standings of the loaded senders."""
         self.is_joined = False
@@ -104,6 +111,8 @@ class KnownRoom:
 
         self.statements: dict[bytes, RoomStatement] = {}
         """The valid and the discarded membership statements, in order of arrival."""
+        self.positions: dict[bytes, int] = {}
+        self.graph = StatementGraph()
         self.replicated: set[bytes] = set()
         """The statements that are in an entry that has not been discarded."""
         self.memory = MemoryCap[str]("room_statements", MAX_STATEMENT_BYTES)
@@ -115,8 +124,8 @@ class KnownRoom:
         empty = evaluate(Team(id=id, root_keys=frozenset()), ())
         self.roster = RoomRoster(empty, {}, people, local_key)
 
-        self.snapshots: dict[RoomRecord, RoomKey] = {}
-        """The snapshots that this node can decrypt and trusts."""
+        self.snapshots: dict[PersonId, dict[RoomRecord, RoomKey]] = {}
+        """The snapshots that this node can decrypt and trusts, by their recipient."""
         self.opened_snapshots: dict[RoomRecord, RoomSnapshot] = {}
         self.snapshot_bytes = 0
 
@@ -131,6 +140,41 @@ class KnownRoom:
         publishing a key."""
         self.served: set[KeyRecipient] = set()
         """The recipients whose transfer of keys is finished or in progress."""
+        self.seen = b""
+        """The value of ``RoomKey.seen``."""
+        self._tags: dict[bytes, bytes] = {}
+        self._described: dict[PersonId, RoomMember] = {}
+
+    def statements_around(
+        self, changed: Iterable[PersonId | bytes], *also: PersonId
+    ) -> dict[bytes, RoomStatement]:
+        """Return the statements in ``StatementGraph.around``, in order of arrival."""
+        ids = self.graph.around(changed, *also)
+        return {id: item for id, item in self.statements.items() if id in ids}
+
+    def roster_for_signing(self, signer: PersonId, person: PersonId) -> TeamRoster:
+        """Return as much of the roster as decides a new grant about a person."""
+        around = self.statements_around([person], signer)
+        valid = {id: around[id] for id in around if id in self.roster.statements}
+        return next(filter(None, evaluate_room(self.id, valid, self._people)))
+
+    def update(self, part: RoomRoster, statements: dict[bytes, RoomStatement]) -> None:
+        """Apply the result of evaluating the ``statements_around`` a change."""
+        part.inherit(self.roster)
+        self.roster = part
+        people = {item.person for item in statements.values()}
+        for id, item in statements.items():
+            self._described.pop(item.person, None)
+            if not item.terms.is_continuation:
+                of_occasion, of_id = self._invitation_of(item).invitation_tags
+                self._tags[id] = of_occasion if item.invitation in statements else of_id
+        self.seen = b"".join(sorted(set(self._tags.values())))
+        for sender, standing in self.senders.items():
+            if standing.person in people or sender.grant in statements:
+                current = self._find_standing(sender) or _NO_STANDING
+                if current != standing:
+                    self.senders[sender] = current
+                    self.new_senders.append(sender)
 
     @property
     def size(self) -> int:
@@ -180,16 +224,6 @@ class KnownRoom:
 
     # --- Keys -------------------------------------------------------------------------
 
-    @cached_property
-    def seen(self) -> bytes:
-        """The value of ``RoomKey.seen``. The room must have been loaded."""
-        tags = set()
-        for item in self.statements.values():
-            if not item.terms.is_continuation:
-                of_occasion, of_id = self._invitation_of(item).invitation_tags
-                tags.add(of_occasion if item.invitation in self.statements else of_id)
-        return b"".join(sorted(tags))
-
     def max_readers(self, *, invitations: int = 0) -> int:
         """Return how many devices a key can be sealed for, after more invitations."""
         tags = len(self.seen) // SEEN_TAG_BYTES + invitations
@@ -212,13 +246,15 @@ class KnownRoom:
         grant = self.statements.get(sender.grant)
         if grant is not None and grant.person == standing.person:
             self.accepted.add(grant.membership)
+            self._described.pop(grant.person, None)
         if self._people.devices.node_of(creator) == self._local_key:
             self.own_keys[sender.grant] = (record.id, room_key)
 
     def standing_of(self, sender: RoomSender) -> Standing | None:
         """Return a sender's standing, or None if no statement authorizes the sender."""
-        if sender in self.senders:
-            return self.senders[sender]
+        return self.senders.get(sender) or self._find_standing(sender)
+
+    def _find_standing(self, sender: RoomSender) -> Standing | None:
         grant = self.statements.get(sender.grant)
         if grant is None or grant.id not in self.roster.statements:
             return self._standing_without_grant(sender.author, grant)
@@ -342,13 +378,12 @@ class KnownRoom:
             (self._invitation_of(self.roster.members[id]) for id in local_members),
             key=lambda grant: (grant.terms.order_key, grant.id),
         )
-        snapshots = [
-            self.opened_snapshots[record]
-            for record in sorted(self.opened_snapshots)
-            if self.statements[self.snapshots[record].by].membership
-            == invitation.membership
-        ]
-        text = max((snapshot.topic for snapshot in snapshots), default="")
+        topics = (
+            self.opened_snapshots[record].topic
+            for record, room_key in self.snapshots.get(invitation.person, {}).items()
+            if self.statements[room_key.by].membership == invitation.membership
+        )
+        text = max(topics, default="")
         return InvitedTopic(
             order_key=invitation.terms.order_key,
             text=text,
@@ -405,11 +440,14 @@ class KnownRoom:
         return tuple(map(self._describe_member, dict.fromkeys(people)))
 
     def _describe_member(self, person: PersonId) -> RoomMember:
+        if person in self._described:
+            return self._described[person]
         grant = self.roster.members.get(person)
         role = self.roster.role_of(person)
-        return RoomMember(
+        member = self._described[person] = RoomMember(
             person=person,
             is_founder=role is TeamRank.OWNER,
             is_admin=role in (TeamRank.OWNER, TeamRank.ADMIN),
             has_joined=grant is not None and self.has_joined(grant),
         )
+        return member

@@ -54,7 +54,7 @@ ROOM_RESERVE_BYTES = 64 * KIB
 
 MAX_EVALUATED_STATEMENTS = 5000
 """Number of statements that signing ``Additions`` may evaluate in one reactor turn, at
-about 10 microseconds each. See ``RoomRoster.roster_for_signing``."""
+about 10 microseconds each. See ``KnownRoom.roster_for_signing``."""
 
 Step = EntryDraft | SendRequest | JoinRoomRequest
 """One of the entries that make up a change to a private room. Messages and joins remain
@@ -90,8 +90,8 @@ class Additions:
     """
     Consecutive invitations, or promotions, that are signed before any is on disk.
 
-    Every change makes each node load the room again, and its message needs a new key
-    for every member. One by one, inviting everyone would thus take quadratic time.
+    The message of every change needs a new key for every member's devices. One by one,
+    inviting everyone would thus take quadratic time.
 
     Changes are made together only if none affects whether or how another is signed.
     A removal never qualifies, because the removed person could read the later reasons.
@@ -113,8 +113,7 @@ class Additions:
         self.people.add(person.id)
         self.devices.update(person.devices)
         self._last = request
-        if not known.roster.is_newcomer(person.id):
-            self._evaluated += len(known.statements)
+        self._evaluated += len(known.statements_around([person.id], request.sender))
         grant = known.roster.members[request.sender]
         self._has_all_history = known.roster.granted_start(grant) == 0
 
@@ -363,13 +362,10 @@ class RoomActions:
         devices = set(self._people.devices.of(host)) - {self._state.devices.own.key}
         for person, grant in known.roster.members.items():
             signer = known.statements.get(grant.invitation, grant).signed.signer
+            if signer not in devices or person == host:
+                continue
             nodes = map(self._people.devices.node_of, grant.devices(self._people))
-            is_hosted = signer in devices and signer in nodes
-            if (
-                is_hosted
-                and person != host
-                and self._people.devices.person_on(signer) == host
-            ):
+            if signer in nodes and self._people.devices.person_on(signer) == host:
                 yield person
 
     def _change_role(

@@ -7,11 +7,14 @@ that the founder signed, then those of the admins, and then the members' leaves 
 keys. What outsiders publish is never read, and what one person can make it read is
 limited by ``MemoryCap.admits_from``.
 
+When records arrive, loading resumes where it stopped, and evaluates only the people
+whom they can affect. A room is loaded anew if the order of reading might matter.
+
 Storage has verified every signature. Whether a statement is valid also depends on the
 team's roster, which can change, so that is decided here each time.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from hashlib import sha256
 
 from gossipchat.base.memory import MIB, MemoryCap
@@ -60,7 +63,7 @@ class RoomLoader:
     The work of filling in one ``KnownRoom``.
 
     Args:
-        room: A room without any records.
+        room: A room that is empty, or that an earlier loader has filled in.
         source: The stored records.
         state: The shared chat state.
         opened: The snapshots that the previous version of the room has decrypted.
@@ -81,25 +84,50 @@ class RoomLoader:
         self._devices = state.devices
         self._unauthorized = MemoryCap[str]("room_snapshots", MAX_UNAUTHORIZED_BYTES)
 
-        self._positions: dict[bytes, int] = {}
+        self._added: list[bytes] = []
         self._lapsed: set[bytes] = set()
         """The statements from devices since removed from the team that can still end a
         membership, but have no other effect."""
         self._ratified: dict[bytes, None] = {}
         """The IDs of the admins' statements that the founder has declared valid."""
 
-    def run(self) -> Steps:
-        """Load the room, or raise ``StorageError`` if the disk cannot be read."""
-        yield from self._read_statements()
+    def run(self, authorities: Iterable[bytes] = ()) -> Steps:
+        """
+        Load the room, or raise ``StorageError`` if the disk cannot be read.
+
+        ``authorities`` are the grants with new statements since an earlier loader ran.
+        """
+        room = self._room
+        yield from self._read_statements(authorities)
         yield from self._read_snapshots()
-        yield from self._evaluate()
-        yield from self._read_keys()
+        if affected := room.statements_around(self._added):
+            yield from self._evaluate(affected)
+            yield from self._read_keys(affected)
+        # While half of a cap is free, ``admits_from`` admits everyone in any order.
+        is_crowded = (
+            room.memory.overflows
+            or 2 * room.memory.used > room.memory.limit
+            or 2 * room.unauthorized_bytes > MAX_UNAUTHORIZED_BYTES
+        )
+        kind = EntryKind.ROOM_CHANGE
+        if is_crowded or self._source.creators(room.id, kind, UNKNOWN_GRANT, None):
+            room.is_resumable = False
+
+    def _unread(
+        self, kind: EntryKind, grant: bytes, creator: AuthorKey
+    ) -> Iterator[StoredRecord]:
+        room = self._room
+        after = room.read_up_to.get((kind, grant, creator), 0)
+        for stored in self._source.records(room.id, kind, grant, creator, after):
+            room.read_up_to[kind, grant, creator] = stored.position
+            yield stored
 
     def _read_unauthorized(self, kind: EntryKind) -> Iterator[StoredRecord]:
         id = self._room.id
         for publisher in self._source.creators(id, kind, NO_GRANT, among=None):
             payer = self._people.devices.person_on(publisher)
-            for stored in self._source.records(id, kind, NO_GRANT, publisher):
+            for stored in self._unread(kind, NO_GRANT, publisher):
+                self._room.unauthorized_bytes += _size_of(stored.record)
                 if not _charge(self._unauthorized, payer, stored.record):
                     break
                 yield stored
@@ -118,13 +146,16 @@ class RoomLoader:
         for _, record, room_key, snapshot in sorted(opened, key=lambda row: row[0]):
             if self._is_trusted_snapshot(record, room_key):
                 room.note_publisher(record)
-                room.snapshots[record] = room_key
+                person = room.statements[room_key.by].person
+                room.snapshots.setdefault(person, {})[record] = room_key
                 room.opened_snapshots[record] = snapshot
                 room.snapshot_bytes += _size_of(record)
+            elif room_key.by not in room.statements:
+                room.is_resumable = False  # Its invitation may yet arrive.
 
     def _decrypt(self, stored: StoredRecord, room_key: RoomKey) -> RoomSnapshot | None:
-        # A server has a snapshot for each hosted member, and every invitation loads the
-        # room again. The device that opened a snapshot may have been removed since.
+        # A server has a snapshot for each hosted member, and every change to the team
+        # loads the room again. The device that opened one may have been removed since.
         if stored.record in self._opened and self._devices.reader_of(room_key.envelope):
             return self._opened[stored.record]
         author = stored.record.id.author
@@ -153,29 +184,30 @@ class RoomLoader:
 
     # --- Statements -------------------------------------------------------------------
 
-    def _read_statements(self) -> Steps:
+    def _read_statements(self, authorities: Iterable[bytes]) -> Steps:
         """Read the statements from the top rank down."""
         room = self._room
+        named = [id for id in authorities if id in room.statements]
         for stored in self._read_unauthorized(EntryKind.ROOM_CHANGE):
             self._add(stored)
             yield
-        yield from self._read_signed_as(TeamRank.OWNER)
+        yield from self._read_signed_as(TeamRank.OWNER, named)
         # These come first, so that the same admin's flood cannot displace them.
         for id in list(self._ratified):
             for stored in self._source.statement_records(room.id, id):
                 self._add(stored)
             yield
-        yield from self._read_signed_as(TeamRank.ADMIN)
-        yield from self._read_signed_as(TeamRank.MEMBER)
-        by_arrival = sorted(room.statements, key=self._positions.__getitem__)
+        yield from self._read_signed_as(TeamRank.ADMIN, named)
+        yield from self._read_signed_as(TeamRank.MEMBER, named)
+        by_arrival = sorted(room.statements, key=room.positions.__getitem__)
         room.statements = {id: room.statements[id] for id in by_arrival}
 
-    def _read_signed_as(self, role: TeamRank) -> Steps:
+    def _read_signed_as(self, role: TeamRank, named: list[bytes]) -> Steps:
         statements = self._room.statements
         holders = [
-            statement
-            for statement in statements.values()
-            if statement.gives_role and statement.grant.role is role
+            statements[id]
+            for id in dict.fromkeys([*named, *self._added])
+            if statements[id].gives_role and statements[id].grant.role is role
         ]
         for holder in holders:
             # A member signs nothing but a leave and its continuations.
@@ -210,7 +242,7 @@ class RoomLoader:
         id = self._room.id
         devices = grant.all_devices(self._people)
         for device in self._source.creators(id, kind, grant.id, among=devices):
-            yield self._source.records(id, kind, grant.id, device)
+            yield self._unread(kind, grant.id, device)
 
     def _add(
         self,
@@ -241,6 +273,12 @@ class RoomLoader:
         if is_charged and not self._charge_holder(holder, record, is_valid=is_valid):
             return False
 
+        # A later ratification can make a statement valid, and only a few of a member's
+        # leaves and their continuations are read.
+        has_left = statement.membership in room.roster.leaves
+        is_further = statement.terms.is_continuation or has_left
+        if not is_valid or (statement.terms.is_leave and is_further):
+            room.is_resumable = False
         if is_valid:
             self._accept(statement, stored)
         elif is_new and is_authorized and self._has_lapsed(statement, holder, record):
@@ -276,7 +314,9 @@ class RoomLoader:
 
     def _store(self, statement: RoomStatement, stored: StoredRecord) -> None:
         self._room.statements[statement.id] = statement
-        self._positions[statement.id] = stored.position
+        self._room.graph.add(statement)
+        self._room.positions[statement.id] = stored.position
+        self._added.append(statement.id)
 
     def _is_authorized(self, statement: RoomStatement, holder: RoomStatement) -> bool:
         """
@@ -343,46 +383,39 @@ class RoomLoader:
 
     # --- Members and keys -------------------------------------------------------------
 
-    def _evaluate(self) -> Steps:
+    def _evaluate(self, statements: dict[bytes, RoomStatement]) -> Steps:
         with_lapsed = None
         if self._lapsed:
-            yield from self._compute_roster(ignored=set())
-            with_lapsed = self._room.roster
-        yield from self._compute_roster(self._lapsed, with_lapsed)
+            with_lapsed = yield from self._compute_roster(statements, None)
+        valid = {id: item for id, item in statements.items() if id not in self._lapsed}
+        part = yield from self._compute_roster(valid, with_lapsed)
+        self._room.update(part, statements)
 
     def _compute_roster(
-        self,
-        ignored: set[bytes],
-        with_lapsed: RoomRoster | None = None,
-    ) -> Steps:
-        statements = {
-            id: item for id, item in self._room.statements.items() if id not in ignored
-        }
-        for roster in evaluate_room(self._room.id, statements, self._people):
+        self, statements: dict[bytes, RoomStatement], with_lapsed: RoomRoster | None
+    ) -> Generator[None, None, RoomRoster]:
+        steps = evaluate_room(self._room.id, statements, self._people)
+        while (roster := next(steps)) is None:
             # Each part of the evaluation takes a few microseconds per statement.
             yield from [None] * (len(statements) // 8)
-            if roster is not None:
-                self._room.roster = RoomRoster(
-                    roster,
-                    statements,
-                    self._people,
-                    self._devices.own.key,
-                    with_lapsed,
-                )
+        own_key = self._devices.own.key
+        return RoomRoster(roster, statements, self._people, own_key, with_lapsed)
 
-    def _read_keys(self) -> Steps:
-        for records in self._key_records():
+    def _read_keys(self, statements: dict[bytes, RoomStatement]) -> Steps:
+        for records in self._key_records(statements.values()):
             for stored in records:
                 room_key = try_decode(stored.record.body, RoomKey)
                 if room_key is not None:
                     self._room.add_key(stored.record, room_key)
             yield
 
-    def _key_records(self) -> Iterator[Iterable[StoredRecord]]:
+    def _key_records(
+        self, statements: Iterable[RoomStatement]
+    ) -> Iterator[Iterable[StoredRecord]]:
         """Yield the keys that each invited person's devices have under each grant."""
         room = self._room
         grants: dict[AuthorKey, set[bytes]] = {}
-        for grant in room.statements.values():
+        for grant in statements:
             for device in grant.all_devices(self._people) if grant.gives_role else ():
                 grants.setdefault(device, set()).add(grant.id)
         for device, known in grants.items():

@@ -244,11 +244,8 @@ class RoomSharing:
         # Do not share keys from before the person's membership, or snapshots for other
         # people. The node's own device has those for its bots.
         since = room.roster.history_start(person)
-        snapshots = frozenset(
-            snapshot.envelope.sum
-            for snapshot in room.snapshots.values()
-            if room.statements[snapshot.by].person == person
-        )
+        room_keys = room.snapshots.get(person, {}).values()
+        snapshots = frozenset(room_key.envelope.sum for room_key in room_keys)
         # If any of these changes, the search starts over. It repeats no key, because
         # storage knows which of the person's devices have been sent each one.
         description = msgpack.encode(
@@ -265,7 +262,7 @@ class RoomSharing:
 
     def _invitees(self, room: KnownRoom) -> Iterator[KeyRecipient]:
         roster = room.roster
-        for invitation in roster.local_invitations_with_history:
+        for invitation in roster.local_invitations_with_history():
             # Otherwise, the node's keys include some that the inviter may not read.
             may_share = not roster.history_start(roster.inviter_of(invitation))
             sender = invitation.signed.signer

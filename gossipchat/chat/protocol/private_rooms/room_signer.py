@@ -27,6 +27,7 @@ from gossipchat.chat.protocol.private_rooms.known_room import (
     RoomSnapshot,
 )
 from gossipchat.chat.team.roster.changes import sign_grant, statements_to_review
+from gossipchat.chat.team.roster.evaluation import TeamRoster
 from gossipchat.chat.team.roster.statements import (
     MAX_RATIFIED,
     RosterGrant,
@@ -82,7 +83,8 @@ class RoomSigner:
                 " create a new room"
             )
         terms = replace(terms, order_key=self._state.clock.value)
-        ratified = self._grants_to_ratify(known, signer, person)
+        roster = known.roster_for_signing(signer, person)
+        ratified = _grants_to_ratify(known, roster, signer, person)
         rest = batched(ratified[RATIFIED_PER_STATEMENT:], RATIFIED_PER_STATEMENT)
         body = _removal_body(known, signer, person)
         continuations = [
@@ -93,7 +95,7 @@ class RoomSigner:
         ]
         ids = (*terms.continuations, *(each.id for each in continuations))
         statement = sign_grant(
-            known.roster.roster_for_signing(signer, person),
+            roster,
             self._device_of(signer).author.signing_key,
             signer=signer,
             person=person,
@@ -123,7 +125,8 @@ class RoomSigner:
         grant = roster.decisions[person]
         # A lapsed removal's own cutoffs may be a vandal's, set to discard everything.
         tips = self.cutoff_tips(known, grant)
-        ratified = self._grants_to_ratify(known, remover, person)
+        part = known.roster_for_signing(remover, person)
+        ratified = _grants_to_ratify(known, part, remover, person)
         ratified_bytes = len(msgpack.encode(ratified[:RATIFIED_PER_STATEMENT]))
         terms, continuations = self._add_cutoffs(
             known,
@@ -239,24 +242,6 @@ class RoomSigner:
             replace(body, terms=encoded),
         )
 
-    def _grants_to_ratify(
-        self, known: KnownRoom, signer: PersonId, person: PersonId
-    ) -> list[StatementId]:
-        roster = known.roster
-        if roster.is_newcomer(person):
-            return []
-        rank = roster.roster.people[signer].role
-        review = statements_to_review(roster.roster, person, rank)
-        candidates = {statement.id for statement in review}
-        if lapsed := roster.lapsed_removal_of(person):
-            candidates.intersection_update(lapsed.ratified(known.statements))
-        # Prefer the grants that are in force and arrived first, which a flood cannot
-        # displace.
-        in_force = {decision.id for decision in roster.decisions.values()}
-        by_arrival = [StatementId(id) for id in known.statements if id in candidates]
-        by_arrival.sort(key=lambda id: id not in in_force)
-        return by_arrival[:MAX_RATIFIED]
-
     def _add_cutoffs(
         self,
         known: KnownRoom,
@@ -339,6 +324,21 @@ def _copies_before_leaving(known: KnownRoom, grant: RoomStatement) -> list[Entry
         for statement in known.roster.roster.counting.values()
         if grant.grant.role is TeamRank.ADMIN and statement.body.authority == grant.id
     ]
+
+
+def _grants_to_ratify(
+    known: KnownRoom, roster: TeamRoster, signer: PersonId, person: PersonId
+) -> list[StatementId]:
+    review = statements_to_review(roster, person, roster.people[signer].role)
+    candidates = {statement.id for statement in review}
+    if lapsed := known.roster.lapsed_removal_of(person):
+        candidates.intersection_update(lapsed.ratified(known.statements))
+    # Prefer the grants that are in force and arrived first, which a flood cannot
+    # displace.
+    in_force = {winners[-1].id for winners in roster.in_force.values()}
+    by_arrival = [StatementId(id) for id in known.statements if id in candidates]
+    by_arrival.sort(key=lambda id: id not in in_force)
+    return by_arrival[:MAX_RATIFIED]
 
 
 def _removal_body(known: KnownRoom, remover: PersonId, person: PersonId) -> RosterGrant:

@@ -1,6 +1,6 @@
 """Make the changes to private rooms that need no request from a user."""
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from contextlib import suppress
 
 from gossipchat.base.errors import RefusedError, UsageError
@@ -16,7 +16,7 @@ from gossipchat.chat.protocol.private_rooms.room_signer import (
     change_entry,
     snapshot_entries,
 )
-from gossipchat.chat.team.roster.statements import TeamRank
+from gossipchat.chat.team.roster.statements import StatementId, TeamRank
 
 
 class RoomUpkeep:
@@ -43,12 +43,13 @@ class RoomUpkeep:
         if known.name is None or not known.is_joined or known.is_stale:
             return
         room = PrivateRoom(known.name)
+        discarded = sorted(known.roster.roster.counting.keys() - known.replicated)
         for person, grant in known.roster.local_grants.items():
             if person not in known.roster.members:
                 continue
             # A change that exceeds a limit is left to the room's admins.
             with suppress(RefusedError, UsageError):
-                for draft in self._changes_for_member(room, known, grant):
+                for draft in self._changes_for_member(room, known, grant, discarded):
                     yield draft, self._device_of(person).key
 
     def handle_write_failed(self) -> None:
@@ -56,7 +57,11 @@ class RoomUpkeep:
         self._queued.clear()
 
     def _changes_for_member(
-        self, room: PrivateRoom, known: KnownRoom, grant: RoomStatement
+        self,
+        room: PrivateRoom,
+        known: KnownRoom,
+        grant: RoomStatement,
+        discarded: Sequence[StatementId],
     ) -> Iterator[EntryDraft]:
         person = grant.person
         if self._people.devices.local_account(person) is None:
@@ -67,19 +72,21 @@ class RoomUpkeep:
         if grant.grant.role is TeamRank.OWNER:
             yield from self._removals_of_departed_admins(known, person)
         if grant.grant.role is not TeamRank.MEMBER:
-            yield from self._copies_of_discarded(known)
+            yield from self._copies_of_discarded(known, discarded)
         yield from self._removals_that_lapsed(known, person)
 
-    def _copies_of_discarded(self, known: KnownRoom) -> Iterator[EntryDraft]:
+    def _copies_of_discarded(
+        self, known: KnownRoom, ids: Sequence[StatementId]
+    ) -> Iterator[EntryDraft]:
         """
         Yield copies of the statements that count, although their entries are discarded.
 
         These are an admin's changes that the founder had declared valid before the
         admin's device was removed. Other nodes can no longer fetch the originals.
         """
-        for id, statement in known.roster.roster.counting.items():
-            if id not in known.replicated and self._queue_once(("copy", id)):
-                yield change_entry(statement, is_copy=True)
+        for id in ids:
+            if self._queue_once(("copy", id)):
+                yield change_entry(known.roster.roster.counting[id], is_copy=True)
 
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement
@@ -135,8 +142,7 @@ class RoomUpkeep:
         devices = self._people.devices.of(grant.person)
         snapshots = {
             record.id: room_key.envelope
-            for record, room_key in known.snapshots.items()
-            if known.statements[room_key.by].person == grant.person
+            for record, room_key in known.snapshots.get(grant.person, {}).items()
         }
         informed = (envelope.readers_among(devices) for envelope in snapshots.values())
         local_key = self._device_of(grant.person).key

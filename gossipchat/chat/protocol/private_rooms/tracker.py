@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
-from itertools import islice
+from itertools import islice, takewhile
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -48,6 +48,7 @@ from gossipchat.chat.protocol.core.events import (
     RoomsChecked,
     RoomSender,
 )
+from gossipchat.chat.protocol.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.protocol.core.state import ChatState
 from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
 from gossipchat.chat.protocol.private_rooms.room_decryption import decrypt_stored
@@ -220,14 +221,14 @@ class PrivateRooms:
     def room_created_by(self, id: EntryId) -> PrivateRoom:
         """Return the room that the local entry ``id`` has just created."""
         for _, room in reversed(self.cache.items()):
-            if room.name and any(record.id == id for record in room.snapshots):
+            if room.name and any(record.id == id for record in room.opened_snapshots):
                 return PrivateRoom(room.name)
         raise RefusedError("the room was created, but could not be read from disk")
 
-    def _load(self, room: KnownRoom) -> Steps:
+    def _load(self, room: KnownRoom, authorities: Iterable[bytes] = ()) -> Steps:
         outdated = self.cache.get(room.id)
         opened = {} if outdated is None else outdated.opened_snapshots
-        return RoomLoader(room, self._source, self._state, opened).run()
+        return RoomLoader(room, self._source, self._state, opened).run(authorities)
 
     def _load_in_steps(self, id: bytes) -> Steps:
         cached = self.cache.get(id)
@@ -250,17 +251,23 @@ class PrivateRooms:
         """Cache a room that is new or has changed, and replace its summary."""
         self.cache.put(room.id, room, room.size)
         previous = self._by_id.get(room.id)
+        # Whether a continuation counts also depends on another room.
+        if room.is_summarized and previous and not previous.continues:
+            return
         if previous is not None:
             self._unlist(previous)
         name = self._names.get(room.id) or self._choose_name(room, previous)
         summary = room.summarize(name) if name else None
         if summary is not None and self._fits(summary):
             room.name = summary.name
+            room.is_summarized = True
             self._list(self._with_confirmation(summary, previous))
             if self._take_name(room.id, summary.name):
                 self._effects.append(RememberRoom(id=room.id, name=summary.name))
             return
         room.name = None
+        # Storage forgets the senders of a room that nobody here may read.
+        room.new_senders = list(room.senders)
         if previous is not None:
             del self.by_name[previous.name]
             self._effects.append(Notify(events.PrivateRoomChanged(previous.name)))
@@ -279,8 +286,8 @@ class PrivateRooms:
         return summary
 
     def _fits(self, summary: PrivateRoomSummary) -> bool:
-        size = _size_of(summary)
-        return summary.is_joined or self.memory.admits_from(summary.inviter, size)
+        admits = self.memory.admits_from
+        return summary.is_joined or admits(summary.inviter, _size_of(summary))
 
     def _list(self, summary: PrivateRoomSummary) -> None:
         self.by_name[summary.name] = summary
@@ -381,12 +388,20 @@ class PrivateRooms:
         self._has_due_messages |= done.has_due_room_messages
         if not done.changed_rooms:
             return
-        outdated = {room.id for room in done.changed_rooms if not room.has_only_keys}
-        changed = {room.id for room in done.changed_rooms}
-        for room in self._rooms_in_memory():
-            is_loading = room is self._loading
-            room.is_stale |= room.id in (changed if is_loading else outdated)
-        records = (record for stored in write.batches for record in stored.records)
+        records = [record for stored in write.batches for record in stored.records]
+        authorities = list(_authorities_among(records))
+        shared = {keys.room for stored in write.batches for keys in stored.room_keys}
+        for change in done.changed_rooms:
+            if self._loading is not None and self._loading.id == change.id:
+                self._loading.is_stale = True
+            room = self.cache.get(change.id)
+            if room is None:
+                continue
+            room.is_summarized = False
+            if not room.is_stale and not change.has_only_keys:
+                # A shared key can unlock a snapshot that the loader has passed.
+                can_resume = room.is_resumable and room.id not in shared
+                room.is_stale = not (can_resume and self._resume(room, authorities))
         for record, room_key in _keys_among(records):
             cached = self.cache.get(room_key.room)
             if cached is not None:
@@ -397,6 +412,14 @@ class PrivateRooms:
             # Whoever asked for the change must see its result.
             for room_change in done.changed_rooms:
                 self._refresh(room_change.id)
+
+    def _resume(self, room: KnownRoom, authorities: Iterable[bytes]) -> bool:
+        """Add a loaded room's new records, or return False if it needs a new load."""
+        steps = takewhile(lambda _: room.is_resumable, self._load(room, authorities))
+        with suppress(StorageError):
+            count = sum(1 for _ in islice(steps, STEPS_PER_TURN))
+            return count < STEPS_PER_TURN and room.is_resumable
+        return False
 
     def _refresh(self, id: bytes) -> None:
         cached = self.cache.get(id)
@@ -597,6 +620,16 @@ def _keys_among(records: Iterable[RoomRecord]) -> Iterable[tuple[RoomRecord, Roo
         for record in records
         if record.kind == EntryKind.ROOM_KEY
     )
+
+
+def _authorities_among(records: Iterable[RoomRecord]) -> Iterator[bytes]:
+    """Yield the grants under which some records claim to have been signed."""
+    for record in records:
+        is_statement = record.kind == EntryKind.ROOM_CHANGE
+        change = try_decode(record.body, RoomChange) if is_statement else None
+        statement = change and RoomStatement.load(change)
+        if statement and statement.grant.authority:
+            yield statement.grant.authority
 
 
 def _size_of(summary: PrivateRoomSummary) -> int:

@@ -123,14 +123,14 @@ class RoomRecords(RoomSource):
         return [creator for _, creator in sorted(rows)]
 
     def records(
-        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey
+        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey, after: int = 0
     ) -> Iterator[StoredRecord]:
-        """Yield a device's records under a grant, in order of arrival."""
+        """Yield a device's records under a grant that arrived after a position."""
         query = (
             f"SELECT {_RECORD_COLUMNS} FROM {_UNDER_GRANT} AND creator = ?"
             f" AND rowid > ? ORDER BY rowid LIMIT {PAGE_RECORDS}"
         )
-        position = 0
+        position = after
         while True:
             rows = self._query(query, room, kind, grant, creator, position)
             yield from map(_to_record, rows)
