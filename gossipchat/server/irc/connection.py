@@ -194,16 +194,16 @@ class IrcConnection(Protocol):
         tls.dataReceived(greeting)
 
     async def _serve(self) -> None:
-        while not self._is_closed:
+        # A client that has gone needs no news, unless it has left commands to run.
+        while not self._is_closed and (not self._is_lost or b"\n" in self._input):
             has_more_items = await self._handle_items()
             await self.pace()
             line = self._take_line()
             if line is not None:
                 await run_line(self._client, line)
-            elif self._is_lost:
-                self.disconnect("Connection closed")
-            elif not has_more_items and not self._is_closed:
+            elif not (has_more_items or self._is_closed or self._is_lost):
                 await self._has_work.wait()
+        self.disconnect("Connection closed")
 
     async def _handle_items(self) -> bool:
         """Handle some items from the streams, and return whether there may be more."""

@@ -63,3 +63,22 @@ def test_people_are_followed_only_while_a_client_is_signed_in(server: Server) ->
     client = server.sign_in("bob")
 
     assert "311" in commands(client.send("WHOIS carol"))
+
+
+def test_clients_that_disconnect_together_are_not_told_of_each_other(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clients = [server.sign_in(f"bot{number}", "away-notify") for number in range(5)]
+    server.advance(ABSENCE_DELAY)
+    updated: list[people.KnownPeople] = []
+
+    async def note(known: people.KnownPeople, on_new: object) -> None:
+        updated.append(known)
+
+    monkeypatch.setattr(people.KnownPeople, "send_changes", note)
+    for client in clients:
+        client.connection.connectionLost()
+    server.advance(ABSENCE_DELAY)
+
+    assert not server.gateway.clients
+    assert not updated
