@@ -163,22 +163,22 @@ class LocalNames:
 
     def announced_webhooks(self) -> dict[PersonId, tuple[AnnouncedWebhook, ...]]:
         """Return the webhooks in the latest statement of each local bot."""
-        records = (self._records.by_id[id] for id in self._records.local_accounts)
+        records = self._records.by_id
         return {
-            record.id: record.statement.webhooks
-            for record in records
-            if not record.statement.is_removed
+            id: records[id].statement.webhooks
+            for id in self._records.local_accounts
+            if not records[id].statement.is_removed
         }
 
     def announce_webhooks(
         self, webhooks: Mapping[PersonId, Iterable[AnnouncedWebhook]]
     ) -> None:
         """Publish the webhooks of all local bots."""
-        for record in self.records_to_publish():
-            previous = record.statement
-            if previous.kind is PersonKind.BOT and not previous.is_removed:
-                current = tuple(webhooks.get(record.id, ()))
-                self._revise(record.id, previous, replace(previous, webhooks=current))
+        for id, announced in self.announced_webhooks().items():
+            current = tuple(webhooks.get(id, ()))
+            previous = self._records.by_id[id].statement
+            if current != announced and previous.kind is PersonKind.BOT:
+                self._revise(id, previous, replace(previous, webhooks=current))
 
     def remove(self, id: PersonId) -> None:
         """

@@ -4,6 +4,7 @@ import json
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -207,3 +208,15 @@ def test_removal_says_so_if_the_bot_cannot_leave_its_private_room() -> None:
 
     assert "was removed, but its bot could not leave" in str(results[0])
     assert listed(node) == ()
+
+
+def test_adding_a_webhook_revises_no_other_bots_statement() -> None:
+    node = FakeNode()
+    for index in range(5):
+        add(node, f"alerts{index}")
+    local = node.people.table.local
+
+    with patch.object(local, "_revise", wraps=local._revise) as revise:
+        webhook = add(node, "last")
+
+    assert {call.args[0] for call in revise.call_args_list} == {webhook.bot}
