@@ -14,6 +14,7 @@ is skipped unless Selenium and Chromium are installed.
 Examples:
     bench/features.py
     bench/features.py --scenarios edits,rooms --interfaces API --with ../other-checkout
+    bench/features.py --scenarios private-room-people --settings team --scale 0.5
 """
 
 import sys

@@ -1,16 +1,22 @@
 """The scenarios that grow the number of rooms, people or clients."""
 
 from collections.abc import Sequence
+from contextlib import closing
 from functools import partial
 
 from bench.growth.clients import Api, Irc, post
 from bench.growth.messages import ROOM, say_many, say_own
 from bench.growth.trial import OWNER, Job, Scenario, Trial
+from testbed.lab import NodeProcess
 from testbed.lab.webhooks import numbered_alert
 
 BURST = 50
 
 MESSAGES_PER_ROOM = 20
+
+PRIVATE = "&private"
+
+RECEIVER = "bert"
 
 
 def _rooms(trial: Trial, prefix: str = "#") -> None:
@@ -98,6 +104,82 @@ def _people(trial: Trial) -> None:
     trial.repeat("IRC", "WHOIS", Job.ONE, partial(irc.command, f"WHOIS {nicks[-1]}"))
 
 
+def _private_room_people(trial: Trial) -> None:
+    """
+    Change everyone's standing in a private room, one request at a time.
+
+    Outside a team, the people are bots on the node. In a team, each has a device, for
+    which the notice of every change has to seal a new key.
+    """
+    nicks = [f"person{index}" for index in range(trial.size)]
+    if trial.team is None:
+        greetings = ({"room": ROOM, "text": "hello", "nick": nick} for nick in nicks)
+        trial.api.many("say", greetings)
+    else:
+        for nick in (RECEIVER, *nicks):
+            trial.team.invite(nick)
+    api = trial.api
+    receiver = trial.start_node(RECEIVER, "--seed", trial.node.address)
+    trial.lab.wait_for(lambda: RECEIVER in str(api.call("people")), "the nodes meet")
+    api.call("create_room", room=PRIVATE, private=True)
+    api.call("invite_to", room=PRIVATE, user=RECEIVER)
+    stream = trial.connect(receiver)
+    stream.send("tail", follow=True, last=0)
+
+    def change_all(verb: str, do: str, **fields: object) -> None:
+        with (
+            trial.once("API", f"{verb} all, received", Job.ALL, receiver),
+            trial.once("API", f"{verb} all", Job.ALL),
+        ):
+            for nick in nicks:
+                api.call(do, room=PRIVATE, user=nick, **fields)
+            api.call("say", room=PRIVATE, text=f"after {verb}")
+            stream.read_until(f"after {verb}")
+
+    change_all("invite", "invite_to")
+    change_all("promote", "set_room_admin")
+    change_all("demote", "set_room_admin", admin=False, out_of_date=True)
+    _change_one_member(trial, nicks[0])
+    _leave_and_return(trial, receiver)
+    change_all("kick", "kick", out_of_date=True)
+
+
+def _change_one_member(trial: Trial, nick: str) -> None:
+    job = Job.ONE if trial.team is None else Job.ALL
+    for verb in ("promote", "demote", "kick", "invite"):
+        options = ["--out-of-date"] if verb in ("demote", "kick") else []
+        words = ("rooms", verb, PRIVATE, nick, *options)
+        trial.command(job, *words, label=f"rooms {verb}")
+    with closing(trial.irc(trial.irc_password())) as irc:
+        irc.command(f"JOIN {PRIVATE}")
+        for line in (f"KICK {PRIVATE} {RECEIVER}", f"INVITE {RECEIVER} {PRIVATE}"):
+            # The client's list of the channel's members is compared with the new one.
+            with trial.once("IRC", line.split()[0], Job.ALL):
+                irc.command(line)
+    trial.open_page("open the sidebar", Job.ALL)
+
+
+def _leave_and_return(trial: Trial, receiver: NodeProcess) -> None:
+    departing = trial.connect(receiver)
+    departing.send("tail", follow=True, last=0)
+    departing.call("version")
+    trial.api.call("say", room=PRIVATE, text="goodbye")
+    departing.read_until("goodbye")
+    follower = trial.connect()
+    follower.send("private_rooms", follow=True)
+    follower.read_until(PRIVATE)
+    # Both responses list the room's members.
+    with (
+        trial.once("API", "leave, received", Job.ALL),
+        trial.once("API", "leave", Job.ALL, receiver),
+    ):
+        departing.call("leave_room", room=PRIVATE)
+        follower.read_until(PRIVATE)
+    follower.close()
+    departing.close()
+    trial.api.call("invite_to", room=PRIVATE, user=RECEIVER)
+
+
 def _direct_conversations(trial: Trial) -> None:
     messages = (
         {"room": f"@{OWNER}", "text": "message", "nick": f"person{index}"}
@@ -171,6 +253,7 @@ SCENARIOS = (
     Scenario("private-rooms", 20, partial(_rooms, prefix="&")),
     Scenario("direct-conversations", 20, _direct_conversations),
     Scenario("people", 20, _people),
+    Scenario("private-room-people", 20, _private_room_people),
     Scenario("api-clients", 12, _api_clients),
     Scenario("irc-clients", 20, _irc_clients),
     Scenario("webhooks", 15, _webhooks, in_team=(False,)),

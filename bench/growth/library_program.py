@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,11 @@ ROUNDS = 5
 the timers of the other members, can cost more than all calls of a round."""
 
 HAS_REQUESTS = hasattr(AsyncCluster, "request")
+
+HAS_HANDOVER = hasattr(AsyncCluster, "request_all")
+
+FOLLOWED_KEYS = 300
+"""Number of keys that are followed when the number of followers grows."""
 
 WORKER = {"role": "worker"}
 
@@ -56,17 +62,19 @@ def measure(feature: str, job: str, calls: int = 1) -> Iterator[None]:
     print(json.dumps([feature, job, cpu_s, _peak_bytes() - memory_before]))
 
 
-async def measure_calls(feature: str, job: str, call: Callable[[], object]) -> None:
+async def measure_calls(
+    feature: str, job: str, call: Callable[[], object], calls: int = CALLS
+) -> None:
     """Print the average cost of a function, and await its results if necessary."""
     await _resolve(call())
     memory_before = _reset_peak()
     totals = []
     for _ in range(ROUNDS):
         cpu_before = time.process_time()
-        for _ in range(CALLS):
+        for _ in range(calls):
             await _resolve(call())
         totals.append(time.process_time() - cpu_before)
-    cpu_s = statistics.median(totals) / CALLS
+    cpu_s = statistics.median(totals) / calls
     print(json.dumps([feature, job, cpu_s, _peak_bytes() - memory_before]))
 
 
@@ -143,6 +151,11 @@ async def _members(members: Members, size: int) -> None:
         worker.answer("echo", lambda query: query.payload)
     last = workers[-1].name
     await measure_calls("request", "ONE", lambda: first.request("echo", member=last))
+    by_key = partial(first.request, "echo", key="key", tags=WORKER)
+    await measure_calls("request by key", "ONE", by_key)
+    if HAS_HANDOVER:
+        ask_all = partial(first.request_all, "echo")
+        await measure_calls("request_all", "ALL", ask_all, calls=5)
 
 
 async def _owned_keys(members: Members, size: int) -> None:
@@ -160,11 +173,56 @@ async def _owned_keys(members: Members, size: int) -> None:
         await anext(changes)
 
 
+async def _hand_over(members: Members, *, followers: int, keys: int) -> None:
+    if not HAS_HANDOVER:
+        return
+    names = [str(index) for index in range(keys)]
+    owners: dict[str, AsyncCluster] = {}
+    has_changed = asyncio.Event()
+
+    async def add_follower() -> AsyncCluster:
+        def note(change: Any) -> None:
+            owners.update(dict.fromkeys(change.gained, member))
+            has_changed.set()
+
+        member = await members.add(tags=WORKER)
+        member.answer("echo", lambda query: query.payload)
+        member.subscribe_ownership(note, names, WORKER)
+        await wait_until(lambda: member in owners.values())
+        return member
+
+    async def wait_until(condition: Callable[[], bool]) -> None:
+        while not condition():
+            has_changed.clear()
+            await has_changed.wait()
+
+    first, *_ = [await add_follower() for _ in range(followers)]
+    with measure("hand over to a new follower", "ALL"):
+        last = await add_follower()
+    key = next(key for key, owner in owners.items() if owner is last)
+    request = partial(first.request, "echo", key=key, tags=WORKER)
+    await measure_calls("request for a followed key", "ONE", request)
+    await measure_calls("owns a followed key", "ONE", lambda: last.owns(key, WORKER))
+    with measure("hand over and leave", "ALL"):
+        await last.leave()
+        await wait_until(lambda: last not in owners.values())
+
+
+async def _handed_keys(members: Members, size: int) -> None:
+    await _hand_over(members, followers=1, keys=size)
+
+
+async def _followers(members: Members, size: int) -> None:
+    await _hand_over(members, followers=size, keys=FOLLOWED_KEYS)
+
+
 async def _requests(members: Members, size: int) -> None:
     if HAS_REQUESTS:
         request = await _start_echo(members)
         with measure("all at once", "ALL"):
             await asyncio.gather(*(request(b"x") for _ in range(size)))
+        with measure("all at once, by key", "ALL"):
+            await asyncio.gather(*(request(b"x", key=str(i)) for i in range(size)))
         await measure_calls("one more", "ONE", lambda: request(b"x"))
 
 
@@ -177,12 +235,12 @@ async def _request_size(members: Members, size: int) -> None:
                 await request(payload)
 
 
-async def _start_echo(members: Members) -> Callable[[bytes], Awaitable[bytes]]:
+async def _start_echo(members: Members) -> Callable[..., Awaitable[bytes]]:
     worker = await members.add(tags=WORKER)
     worker.answer("echo", lambda query: query.payload)
     caller = await members.add()
     await caller.request("echo", tags=WORKER)
-    return lambda payload: caller.request("echo", payload, tags=WORKER, timeout=300)
+    return partial(caller.request, "echo", tags=WORKER, timeout=300)
 
 
 async def _take(stream: Any, count: int) -> None:
@@ -212,6 +270,8 @@ SCENARIOS = {
     "subscribers": _subscribers,
     "members": _members,
     "owned-keys": _owned_keys,
+    "handed-keys": _handed_keys,
+    "followers": _followers,
     "requests": _requests,
     "request-kib": _request_size,
 }

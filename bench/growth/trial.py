@@ -152,16 +152,18 @@ class Trial:
         self.costs.append(Cost(interface, feature, job, cpu_s, memory))
 
     @contextmanager
-    def once(self, interface: str, feature: str, job: Job) -> Iterator[None]:
-        """Measure the node during a ``with`` block, and until it is idle again."""
-        pid = self.node.pid
-        self.settle()
+    def once(
+        self, interface: str, feature: str, job: Job, node: NodeProcess | None = None
+    ) -> Iterator[None]:
+        """Measure a node during a ``with`` block, and until it is idle again."""
+        pid = (node or self.node).pid
+        _settle(pid)
         # See proc_pid_clear_refs(5): this resets the peak.
         Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
         memory_before = resident_bytes(pid)
         cpu_before = cpu_seconds(pid)
         yield
-        self.settle()
+        _settle(pid)
         cpu_s = cpu_seconds(pid) - cpu_before
         memory = max(_peak_bytes(pid) - memory_before, 0)
         if interface in self._interfaces:
@@ -215,15 +217,17 @@ class Trial:
         for feature, job, cpu_s, memory in map(json.loads, output.splitlines()):
             self.costs.append(Cost("library", feature, Job[job], cpu_s, memory))
 
-    def settle(self) -> None:
-        """Wait until the node has finished what it was doing."""
-        pid = self.node.pid
-        deadline = time.monotonic() + MAX_SETTLING_SECONDS
-        while time.monotonic() < deadline:
-            before = cpu_seconds(pid)
-            time.sleep(QUIET_SECONDS)
-            if cpu_seconds(pid) - before < QUIET_SECONDS / 10 and _is_sleeping(pid):
-                return
+    @contextmanager
+    def workers(self) -> Iterator[None]:
+        """Run ``size`` library members beside the node, and kill them afterward."""
+        program = Path(__file__).with_name("workers_program.py")
+        python = self.system.executable("python")
+        command = [python, "-I", str(program), self.node.address, str(self.size)]
+        with subprocess.Popen(command, cwd=self.lab.home) as process:
+            try:
+                yield
+            finally:
+                process.kill()
 
     def _add_client(self, cpu_s: float, memory: int = 0) -> None:
         cost = self.costs.pop()
@@ -258,6 +262,16 @@ def run_trial(
         )
         scenario.run(trial)
         return trial.costs
+
+
+def _settle(pid: int) -> None:
+    """Wait until a node has finished what it was doing."""
+    deadline = time.monotonic() + MAX_SETTLING_SECONDS
+    while time.monotonic() < deadline:
+        before = cpu_seconds(pid)
+        time.sleep(QUIET_SECONDS)
+        if cpu_seconds(pid) - before < QUIET_SECONDS / 10 and _is_sleeping(pid):
+            return
 
 
 def _total(costs: Sequence[Cost]) -> float:
