@@ -12,13 +12,14 @@ from gossipchat.chat.protocol.private_rooms import known_room, room_loader
 from gossipchat.chat.protocol.private_rooms.known_room import KnownRoom
 from gossipchat.chat.storage.private_rooms.room_records import RoomRecords
 from testbed.team_builder import TeamBuilder
+from tests.multinode.room_bursts import new_nodes, random_bursts, submit
 from tests.multinode.room_nodes import ROOM, Node, play, sync
-from tests.multinode.test_room_additions import new_nodes, random_bursts, submit
 
 
 def results_of(room: KnownRoom) -> dict[str, object]:
     """Return everything about a room that decides who may read and write what."""
     roster = room.roster
+    summary = room.summarize(ROOM.name)
     return {
         "statements": list(room.statements),
         "people": roster.roster.people,
@@ -34,7 +35,7 @@ def results_of(room: KnownRoom) -> dict[str, object]:
             person: (grant, roster.may_read(person), roster.history_start(person))
             for person, grant in roster.local_grants.items()
         },
-        "shown": getattr(room.summarize(ROOM.name), "members", None),
+        "shown": summary and (summary.members, summary.readers),
     }
 
 

@@ -144,6 +144,7 @@ class KnownRoom:
         """The value of ``RoomKey.seen``."""
         self._tags: dict[bytes, bytes] = {}
         self._described: dict[PersonId, RoomMember] = {}
+        self._readers: dict[PersonId, RoomReader] = {}
 
     def statements_around(
         self, changed: Iterable[PersonId | bytes], *also: PersonId
@@ -165,6 +166,7 @@ class KnownRoom:
         people = {item.person for item in statements.values()}
         for id, item in statements.items():
             self._described.pop(item.person, None)
+            self._readers.pop(item.person, None)
             if not item.terms.is_continuation:
                 of_occasion, of_id = self._invitation_of(item).invitation_tags
                 self._tags[id] = of_occasion if item.invitation in statements else of_id
@@ -244,9 +246,11 @@ class KnownRoom:
         if room_key.copy_of is not None:
             return  # A copy may be invented, so it says nothing about its creator.
         grant = self.statements.get(sender.grant)
-        if grant is not None and grant.person == standing.person:
+        is_own = grant is not None and grant.person == standing.person
+        if grant and is_own and grant.membership not in self.accepted:
             self.accepted.add(grant.membership)
             self._described.pop(grant.person, None)
+            self._readers.clear()  # They describe their inviters too.
         if self._people.devices.node_of(creator) == self._local_key:
             self.own_keys[sender.grant] = (record.id, room_key)
 
@@ -354,6 +358,8 @@ class KnownRoom:
 
     def _describe_reader(self, person: PersonId) -> RoomReader:
         roster = self.roster
+        if person in self._readers and not roster.roster.void:
+            return self._readers[person]
         grant = roster.local_grants[person]
         inviter = self._describe_member(roster.inviter_of(grant))
         if person not in roster.members:
@@ -365,12 +371,17 @@ class KnownRoom:
             for item in self._void_statements()
             if self._is_void_removal(item) and roster.outranks(person, item.person)
         )
-        return RoomReader(
+        reader = RoomReader(
             state=RoomState.JOINED if self.has_joined(grant) else RoomState.INVITED,
             invited_by=inviter,
             history_start=roster.history_start(person),
             not_removed=self._describe_first(not_removed) if roster.roster.void else (),
         )
+        # Otherwise, a statement about someone else can change the result.
+        is_limited = reader.history_start == roster.granted_start(grant)
+        if is_limited and not roster.roster.void:
+            self._readers[person] = reader
+        return reader
 
     def _invited_topic(self, local_members: Iterable[PersonId]) -> InvitedTopic:
         """Return the topic that was sent with the earliest local invitation."""

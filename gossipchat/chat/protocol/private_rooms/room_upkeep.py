@@ -16,6 +16,7 @@ from gossipchat.chat.protocol.private_rooms.room_signer import (
     change_entry,
     snapshot_entries,
 )
+from gossipchat.chat.team.person import OWNER
 from gossipchat.chat.team.roster.statements import StatementId, TeamRank
 
 
@@ -45,7 +46,7 @@ class RoomUpkeep:
         room = PrivateRoom(known.name)
         discarded = sorted(known.roster.roster.counting.keys() - known.replicated)
         for person, grant in known.roster.local_grants.items():
-            if person not in known.roster.members:
+            if person not in known.roster.members or self._is_ordinary_bot(grant):
                 continue
             # A change that exceeds a limit is left to the room's admins.
             with suppress(RefusedError, UsageError):
@@ -55,6 +56,14 @@ class RoomUpkeep:
     def handle_write_failed(self) -> None:
         """Forget the queued changes, which might not be on disk."""
         self._queued.clear()
+
+    def _is_ordinary_bot(self, grant: RoomStatement) -> bool:
+        """Return whether a member has one device for good, and can remove nobody."""
+        host = grant.terms.host
+        is_bot = host is not None and host.account != OWNER
+        if not is_bot or grant.grant.role is not TeamRank.MEMBER:
+            return False
+        return self._people.devices.local_account(grant.person) is not None
 
     def _changes_for_member(
         self,
