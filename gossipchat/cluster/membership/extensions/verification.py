@@ -66,6 +66,9 @@ OLD_SUSPECT_PINGS = 5
 """Number of pings that the whole cluster sends to a long-standing suspect per probe
 period. If every node sent one, an overloaded suspect would never catch up."""
 
+BYSTANDER_PINGS = 256
+"""Number of members that ping a lone suspect once, although they do not verify it."""
+
 
 def handle_suspected(
     state: MembershipState, event: Suspected, now: float
@@ -82,7 +85,10 @@ def handle_suspected(
             check.accusers[accuser] = None
         return []
     if accuser != state.local.name and state.local not in _verifiers(state, suspect):
-        return []
+        is_new = suspect.changed_at == now and not state.is_group_failure
+        # Most suspects refute within this time, and so are spared the pings.
+        delay = state.config.verification_window / 2
+        return [after(delay, _ping_as_bystander, suspect)] if is_new else []
     if suspect.key is None:
         return pause.check_agent(state, suspect, now)
     # The nodes that have accepted a verdict no longer confirm suspicions.
@@ -183,6 +189,20 @@ def _verifiers(state: MembershipState, suspect: MemberRecord) -> list[MemberReco
         return []
     position = ring_position(f"{suspect.name} {suspect.incarnation}")
     return state.members.successors(position, VERIFIER_COUNT, exclude=suspect)
+
+
+def _ping_as_bystander(
+    state: MembershipState, suspect: MemberRecord, now: float
+) -> list[Effect]:
+    """Ping a lone suspect, because its verifiers ask only some members for help."""
+    size = state.members.live_count
+    if size <= detours.MAX_SEARCHED_MEMBERS or state.is_group_failure:
+        return []
+    is_suspect = suspect.name in state.members.suspects and not suspect.is_paused
+    if not is_suspect or not suspect.needs_verification or state.is_quiet(now):
+        return []
+    is_chosen = size <= BYSTANDER_PINGS or state.rng.random() < BYSTANDER_PINGS / size
+    return [check_on_suspect(state, suspect, None, now)] if is_chosen else []
 
 
 def _continue_verification(

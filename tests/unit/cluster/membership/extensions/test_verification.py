@@ -333,3 +333,30 @@ def test_node_that_verifies_a_suspicion_contacts_a_limited_number_of_accusers() 
 
     packets = node.advance(0.25).of(SendPacket)
     assert len(packets) <= 20
+
+
+@pytest.mark.parametrize(
+    ("size", "suspect_count", "refutes", "ping_count"),
+    [
+        (60, 1, False, 1),
+        (60, 1, True, 0),
+        (60, GROUP_SIZE, False, 0),
+        (30, 1, False, 0),
+    ],
+)
+def test_bystander_in_a_large_cluster_pings_a_lone_suspect_once(
+    size: int, suspect_count: int, *, refutes: bool, ping_count: int
+) -> None:
+    """It may be the suspect's only neighbor, which the verifiers would often miss."""
+    names = b.numbered_names(size)
+    node = Harness(VERIFIER_CONFIG).start().add_nodes(*names)
+
+    node.receive(*(suspect(name, by=names[-1]) for name in names[:suspect_count]))
+    assert names[0] not in node.membership.state.verifications
+    if refutes:
+        node.receive(signed_alive(names[0], 2))
+
+    effects = node.advance(VERIFIER_CONFIG.verification_window - 0.1)
+    assert effects.sent(Suspect, to=names[0]).count(suspect(names[0], by=ME)) == (
+        ping_count
+    )

@@ -445,7 +445,9 @@ def test_node_expects_probes_from_the_next_ring_predecessor_if_one_is_suspected(
 
     node.receive(suspect(PREDECESSOR))
 
-    assert len(pinged_within(node, 2)) == 2
+    pinged = pinged_within(node, 2)
+    pinged.remove(PREDECESSOR)  # Each member pings a lone suspect once.
+    assert len(pinged) == 2
     assert RING[-2] in pinged_within(node, 0.3)
 
 
