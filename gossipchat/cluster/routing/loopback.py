@@ -8,12 +8,7 @@ joins (see ``reachability``), or else from the member list.
 """
 
 from gossipchat.base.types import Address
-from gossipchat.cluster.membership.events import (
-    Member,
-    MemberChanged,
-    MemberForgotten,
-    Status,
-)
+from gossipchat.cluster.membership.events import MemberChanged, MemberForgotten, Status
 from gossipchat.cluster.membership.identity import ROUTE_TAG
 from gossipchat.cluster.membership.member_list import MembersChanged
 from gossipchat.cluster.routing.directory import UNKNOWN_SITE, RouteTag
@@ -30,10 +25,10 @@ def track_hosts(state: RoutingState, report: MembersChanged) -> list[Effect]:
     for change in report.changes:
         if isinstance(change, MemberForgotten):
             state.remote_members.discard(change.name)
+        elif isinstance(change, MemberChanged) and _is_remote(state, change):
+            state.remote_members.add(change.member.name)
         elif isinstance(change, MemberChanged):
             state.remote_members.discard(change.member.name)
-            if _is_remote(state, change.member):
-                state.remote_members.add(change.member.name)
     if not state.remote_members:
         return []
     # Gossip does not say whose loopback it means. On the wrong host, the connection
@@ -58,9 +53,13 @@ def calls_for_relays(state: RoutingState) -> bool:
     )
 
 
-def _is_remote(state: RoutingState, member: Member) -> bool:
+def _is_remote(state: RoutingState, change: MemberChanged) -> bool:
+    member = change.member
     if member.status is Status.LEFT or member.key == state.key:
         return False
+    before = change.previous if member.name in state.remote_members else None
+    if before and (before.address, before.tags) == (member.address, member.tags):
+        return True  # Listing this host's interfaces again would take a millisecond.
     if not member.address.is_relayed:
         return not state.host.has_address(member.address.host)
     route = RouteTag.parse(member.tags.get(ROUTE_TAG, ""))

@@ -163,3 +163,25 @@ def test_packet_from_a_new_loopback_address_shows_that_it_is_on_this_host() -> N
     node.handle(PacketReceived(OTHER_PORT, ()))
 
     assert node.hops(node.send(ON_LOOPBACK)) == [OTHER_PORT]
+
+
+def test_interfaces_are_not_consulted_when_a_remote_member_only_changes_status() -> (
+    None
+):
+    asked = []
+
+    def has_address(ip: str) -> bool:
+        asked.append(ip)
+        return False
+
+    node = RoutingHarness(host=replace(HOST, has_address=has_address))
+    node.learn(reachable("remote"))
+    asked.clear()
+
+    for status in (Status.SUSPECT, Status.DEAD, Status.ALIVE):
+        node.learn(reachable("remote", status))
+
+    assert not asked
+    assert node.routing.state.remote_members == {"remote"}
+    node.learn(reachable("remote", Status.LEFT))
+    assert not node.routing.state.remote_members
