@@ -553,6 +553,8 @@ class MembershipState:
     health_score: int = 0
     """Lifeguard's local health score. Zero is healthy. A higher score makes this node
     wait longer before it suspects other members."""
+    suspicion_deadlines: list[tuple[float, NodeName]] = field(default_factory=list)
+    """A heap with each suspect's ``timer_due``, and with entries that are outdated."""
     pace: Pace = field(default_factory=Pace)
     loss: PacketLoss = field(default_factory=PacketLoss)
     verifications: dict[NodeName, Verification] = field(default_factory=dict)

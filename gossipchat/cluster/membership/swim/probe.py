@@ -200,7 +200,7 @@ def _repeat_ping(
     state: MembershipState, probe: ProbeRound, count: int, spacing: float, now: float
 ) -> list[Effect]:
     """Repeat the direct ping, which is the cheapest remedy for a lost packet."""
-    if not is_running(state, probe) or probe.pings == count:
+    if not is_running(state, probe):
         return []
     probe.pings += 1
     waiter = ProbePing(probe=probe, number=probe.pings, sent_at=now)
@@ -208,7 +208,8 @@ def _repeat_ping(
     if probe.name in state.members.suspects:
         messages.append(state.suspicion_of(probe))
     packet = SendPacket(to=probe.address, parts=tuple(map(encode, messages)))
-    return [packet, after(spacing, _repeat_ping, probe, count, spacing)]
+    timer = after(spacing, _repeat_ping, probe, count, spacing)
+    return [packet, timer] if probe.pings < count else [packet]
 
 
 def _send_indirect_pings(

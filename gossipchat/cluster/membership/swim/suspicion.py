@@ -8,7 +8,8 @@ The timer alone decides only for Serf agents. A gossipchat node is usually decla
 much sooner, and on better evidence (see ``extensions.verdicts``).
 """
 
-from gossipchat.base.types import NodeName
+from heapq import heappop, heappush
+
 from gossipchat.cluster.membership.core.members import MemberRecord
 from gossipchat.cluster.membership.core.state import MembershipState, after
 from gossipchat.cluster.membership.core.suspicion_timeout import Suspicion
@@ -73,16 +74,41 @@ def handle_suspected(
 def _start_suspicion_timer(
     state: MembershipState, suspect: MemberRecord, now: float
 ) -> list[Effect]:
-    """Set a timer for the current deadline of a suspicion."""
+    """Queue a suspicion's deadline. Few are reached, so only the next has a timer."""
     if suspect.suspicion is None:
         return []
     due = suspect.suspicion.deadline(state.config)
     suspect.suspicion.timer_due = due
-    return [after(max(0.0, due - now), _handle_suspicion_timeout, suspect.name, due)]
+    deadlines = state.suspicion_deadlines
+    is_earliest = not deadlines or due < deadlines[0][0]
+    heappush(deadlines, (due, suspect.name))
+    return [after(max(0.0, due - now), _handle_deadline, due)] if is_earliest else []
 
 
-def _handle_suspicion_timeout(
-    state: MembershipState, name: NodeName, due: float, now: float
+def _handle_deadline(state: MembershipState, due: float, now: float) -> list[Effect]:
+    """Expire the suspicions that are due, and wait for the next one that stands."""
+    deadlines = state.suspicion_deadlines
+    if not deadlines or deadlines[0][0] > due:
+        return []  # Another timer has handled this deadline.
+    expired = {}
+    effects: list[Effect] = []
+    while deadlines:
+        next_due, name = deadlines[0]
+        suspect = state.members.suspects.get(name)
+        if suspect and suspect.suspicion and suspect.suspicion.timer_due == next_due:
+            if next_due > due:
+                delay = max(0.0, next_due - now)
+                effects.append(after(delay, _handle_deadline, next_due))
+                break
+            expired[suspect] = suspect.suspicion
+        heappop(deadlines)
+    for suspect, suspicion in expired.items():
+        effects += _expire(state, suspect, suspicion, now)
+    return effects
+
+
+def _expire(
+    state: MembershipState, suspect: MemberRecord, suspicion: Suspicion, now: float
 ) -> list[Effect]:
     """
     Declare a suspect dead, because it did not refute before its timeout expired.
@@ -90,14 +116,7 @@ def _handle_suspicion_timeout(
     A gossipchat node or a paused member is checked first instead. Its timeout is
     restarted in case it responds.
     """
-    suspect = state.members.get(name)
-    if suspect is None or suspect.suspicion is None:
-        return []
-    suspicion = suspect.suspicion
-    if suspicion.timer_due != due:
-        # A newer timer has replaced this one.
-        return []
-    if suspicion.deadline(state.config) > due:
+    if suspicion.deadline(state.config) > suspicion.timer_due:
         # ``discount_stall`` has postponed the deadline.
         return _start_suspicion_timer(state, suspect, now)
     if not state.members.can_reach(suspect):
@@ -111,7 +130,7 @@ def _handle_suspicion_timeout(
     suspicion.paused_until = None
     suspicion.started_at = now
     effects = _start_suspicion_timer(state, suspect, now)
-    return [*effects, SuspicionExpired(name=name, was_paused=was_paused)]
+    return [*effects, SuspicionExpired(name=suspect.name, was_paused=was_paused)]
 
 
 def discount_stall(state: MembershipState, gap: float, now: float) -> None:

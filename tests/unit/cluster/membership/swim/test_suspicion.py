@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.cluster.effects import Stalled
+from gossipchat.cluster.effects import Stalled, StartTimer
 from gossipchat.cluster.membership import events
 from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.events import Status
@@ -82,3 +82,20 @@ def test_stall_postpones_suspicion_timeouts_without_starting_new_timers() -> Non
 
     assert node.status_after(2.0, BOB) is Status.SUSPECT
     assert node.status_after(0.2, BOB) is not Status.SUSPECT
+
+
+def test_suspects_share_one_timer_and_each_still_expires_at_its_own_deadline() -> None:
+    names = b.numbered_names(9)
+    node = Harness(b.quiet_config(), auto_ack=True).start(*names)
+    timeout = 24.0
+
+    timers = []
+    for name in names[:3]:
+        timers += node.receive(suspect(name, by=names[-1])).of(StartTimer)
+        node.advance(1)
+    node.receive(alive(names[1], incarnation=2))
+
+    assert sum(timer.delay == pytest.approx(timeout) for timer in timers) == 1
+    assert node.advance_until(names[0], Status.DEAD, limit=30) == pytest.approx(21)
+    assert node.advance_until(names[2], Status.DEAD, limit=30) == pytest.approx(2)
+    assert node.status(names[1]) is Status.ALIVE
