@@ -557,6 +557,8 @@ class MembershipState:
     """A heap with each suspect's ``timer_due``, and with entries that are outdated."""
     pace: Pace = field(default_factory=Pace)
     loss: PacketLoss = field(default_factory=PacketLoss)
+    saved_incarnation: int = 0
+    """The incarnation on disk, above which the next run starts."""
     verifications: dict[NodeName, Verification] = field(default_factory=dict)
     unverified: dict[NodeName, bool] = field(default_factory=dict)
     """The suspects that wait for a verification, and whether each suspicion is

@@ -29,11 +29,15 @@ RESEND_INTERVAL = 0.5
 """Minimum seconds between direct refutations to an accuser that missed the first
 one."""
 
+INCARNATION_RESERVE = 16
+"""How far the incarnation on disk is kept ahead. A heal raises every member's
+incarnation, and would otherwise make them all write at their busiest moment."""
+
 
 def announce(state: MembershipState) -> list[Effect]:
     """Persist this node's incarnation, then spread an alive message that uses it."""
     alive = state.local.as_alive()
-    return [_persist_incarnation(state), *spread_own_claim(state, alive)]
+    return _persist_incarnation(state) + spread_own_claim(state, alive)
 
 
 def spread_own_claim(state: MembershipState, claim: Alive | Dead) -> list[Effect]:
@@ -73,7 +77,7 @@ def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effec
         state.healing.progress.comparison_started(now)
         state.healing.refuted_at = now
         _set_incarnation(state, claim.incarnation)
-        return [_persist_incarnation(state), Spread(claim)]
+        return [*_persist_incarnation(state), Spread(claim)]
     return _refute(state, claim)
 
 
@@ -177,7 +181,7 @@ def _repeat_leave(state: MembershipState, claim: Alive) -> list[Effect]:
         return []
     _set_incarnation(state, claim.incarnation)
     leave_message = state.death_of(local)
-    return [_persist_incarnation(state), *spread_own_claim(state, leave_message)]
+    return _persist_incarnation(state) + spread_own_claim(state, leave_message)
 
 
 def _set_incarnation(state: MembershipState, incarnation: int) -> None:
@@ -185,8 +189,13 @@ def _set_incarnation(state: MembershipState, incarnation: int) -> None:
     state.members.on_revised(state.local.name)
 
 
-def _persist_incarnation(state: MembershipState) -> Effect:
-    return PersistCounter(what="incarnation", value=state.local.incarnation)
+def _persist_incarnation(state: MembershipState) -> list[Effect]:
+    incarnation = state.local.incarnation
+    # Writes are asynchronous, so renew the reserve when half of it is left.
+    if incarnation + INCARNATION_RESERVE // 2 <= state.saved_incarnation:
+        return []
+    state.saved_incarnation = min(incarnation + INCARNATION_RESERVE, MAX_INCARNATION)
+    return [PersistCounter(what="incarnation", value=state.saved_incarnation)]
 
 
 def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:

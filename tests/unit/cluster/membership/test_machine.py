@@ -78,15 +78,15 @@ def test_restarted_node_resumes_above_its_persisted_incarnation_and_clock() -> N
     effects = fresh.handle(Started())
     counters = {counter.what: counter.value for counter in effects.of(PersistCounter)}
     assert effects.status_changes() == [(ME, Status.ALIVE)]
-    assert counters == {"incarnation": 1, "clock": 65, "event-clock": 65}
+    assert counters == {"incarnation": 17, "clock": 65, "event-clock": 65}
 
     local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, counters=counters)
     restarted = Harness(local=local).start(BOB)
 
-    assert restarted.incarnation(ME) == 2
+    assert restarted.incarnation(ME) == 18
     assert restarted.membership.stats()["member_time"] == 66
     claims = restarted.advance(1).sent(Alive)
-    assert {claim.incarnation for claim in claims if claim.node == ME} == {2}
+    assert {claim.incarnation for claim in claims if claim.node == ME} == {18}
 
 
 def test_incarnation_and_clocks_are_persisted_before_the_packets_that_use_them() -> (
@@ -95,13 +95,13 @@ def test_incarnation_and_clocks_are_persisted_before_the_packets_that_use_them()
     node = Harness(b.quiet_config()).start(BOB)
     ping = Ping(seq_no=1, node=ME, source=b.address_of(BOB), source_node=BOB)
 
-    effects = node.receive(ping, suspect(ME), b.serf(JoinIntent(500, BOB)))
+    effects = node.receive(ping, suspect(ME, 20), b.serf(JoinIntent(500, BOB)))
 
     first_packet = effects.of(SendPacket)[0]
     earlier_effects = effects[: effects.index(first_packet)]
-    assert PersistCounter("incarnation", 2) in earlier_effects
+    assert PersistCounter("incarnation", 37) in earlier_effects
     assert PersistCounter("clock", 565) in earlier_effects
-    assert effects.sent(Alive)[0].incarnation == 2
+    assert effects.sent(Alive)[0].incarnation == 21
     # The next Lamport time is already reserved on disk.
     assert not node.receive(b.serf(JoinIntent(501, EVE))).of(PersistCounter)
 

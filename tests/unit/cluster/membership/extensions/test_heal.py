@@ -4,7 +4,13 @@ import pytest
 from msgspec.structs import replace as replace_field
 
 from gossipchat.base.types import NodeName
-from gossipchat.cluster.effects import LeaveRequest, LinkMade, SendOverLinks, WantLink
+from gossipchat.cluster.effects import (
+    LeaveRequest,
+    LinkMade,
+    SendOverLinks,
+    Started,
+    WantLink,
+)
 from gossipchat.cluster.membership import events
 from gossipchat.cluster.membership.config import MembershipConfig
 from gossipchat.cluster.membership.core.members import LocalNode
@@ -14,6 +20,7 @@ from gossipchat.cluster.membership.extensions.heal import (
     LINK_PING_DELAYS,
     RETRY_INTERVAL,
 )
+from gossipchat.cluster.membership.swim.refutation import INCARNATION_RESERVE
 from gossipchat.cluster.wire.frames import ClaimKind, Claims
 from gossipchat.cluster.wire.memberlist import (
     Ack,
@@ -298,12 +305,32 @@ def test_node_that_slept_lists_a_member_again_once_another_node_has() -> None:
 
 def test_node_adopts_and_persists_the_incarnation_that_was_vouched_for_it() -> None:
     node = node_with_members(BOB)
-    vouched = replace_field(node.membership.state.local.as_alive(), incarnation=6)
+    vouched = replace_field(node.membership.state.local.as_alive(), incarnation=60)
 
     effects = node.receive(vouched)
 
-    assert node.incarnation(ME) == 6
-    assert events.PersistCounter("incarnation", 6) in effects
+    assert node.incarnation(ME) == 60
+    assert events.PersistCounter("incarnation", 60 + INCARNATION_RESERVE) in effects
+
+
+def test_vouched_incarnations_are_reserved_on_disk_so_that_few_heals_write() -> None:
+    node = Harness(b.quiet_config())
+    (saved,) = (
+        each.value
+        for each in node.handle(Started()).of(events.PersistCounter)
+        if each.what == "incarnation"
+    )
+    alive = node.membership.state.local.as_alive()
+
+    writing = []
+    for incarnation in range(2, 2 * INCARNATION_RESERVE):
+        assert incarnation <= saved
+        effects = node.receive(replace_field(alive, incarnation=incarnation))
+        for counter in effects.of(events.PersistCounter):
+            writing.append(incarnation)
+            saved = counter.value
+
+    assert writing == [10, 19, 28]
 
 
 def test_node_does_not_vouch_for_a_member_that_is_leaving() -> None:

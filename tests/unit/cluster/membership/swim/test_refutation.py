@@ -8,6 +8,7 @@ from gossipchat.cluster.membership import events
 from gossipchat.cluster.membership.core.diagnosis import OWN_DEATHS
 from gossipchat.cluster.membership.core.members import MAX_INCARNATION, LocalNode
 from gossipchat.cluster.membership.events import PersistCounter
+from gossipchat.cluster.membership.swim.refutation import INCARNATION_RESERVE
 from gossipchat.cluster.wire.memberlist import Alive, Message, Ping, State
 from gossipchat.cluster.wire.serf import encode_tags
 from tests.unit.cluster.membership import builders as b
@@ -56,13 +57,15 @@ def test_false_report_about_this_node_is_refuted_unless_outdated(
 ) -> None:
     """The new incarnation is persisted first, and then piggybacked on the ack."""
     node = Harness(b.quiet_config()).start()
+    node.membership.state.saved_incarnation = 1  # The reserve is used up.
 
     effects = node.receive(Ping(7, ME), claim)
 
     refuted = expected_incarnation > 1
     assert effects.sent(Alive) == [my_alive(expected_incarnation)]
     first = next(each for each in effects if not isinstance(each, Notify))
-    assert (first == PersistCounter("incarnation", expected_incarnation)) == refuted
+    saved = PersistCounter("incarnation", expected_incarnation + INCARNATION_RESERVE)
+    assert (first == saved) == refuted
     assert node.membership.state.health_score == (1 if refuted else 0)
 
 
@@ -107,11 +110,12 @@ def test_node_survives_an_attack_that_exhausts_its_incarnation_number() -> None:
 
 def test_address_change_is_announced_with_a_new_incarnation() -> None:
     node = Harness(b.quiet_config()).start(BOB)
+    node.membership.state.saved_incarnation = 1  # The reserve is used up.
     new_address = b.address_of("elsewhere")
 
     effects = node.handle(events.AddressChanged(new_address))
 
-    assert PersistCounter("incarnation", 2) in effects
+    assert PersistCounter("incarnation", 2 + INCARNATION_RESERVE) in effects
     (change,) = effects.notified(events.MemberChanged)
     assert change.reason == "moved"
     claims = [claim for claim in node.advance(1).sent(Alive) if claim.node == ME]
