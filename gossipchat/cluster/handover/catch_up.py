@@ -6,6 +6,7 @@ member lists it as alive, and it has that member's list and recent rows.
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from random import Random
 
 from gossipchat.base.types import AuthorKey
@@ -60,7 +61,8 @@ class ViewCatchUp:
     def advance(self, now: float, *, may_ask: bool) -> bool:
         """Ask further members if necessary, and return whether the wait can end."""
         is_done = self._has_witness or now >= self._deadline
-        unheard = [] if is_done else list(self._unheard())
+        # A member that asks nobody only needs to know that somebody could answer.
+        unheard = [] if is_done else [*islice(self._unheard(), None if may_ask else 1)]
         if not unheard:
             for contact in self._exchange.contacts.values():
                 contact.reasons &= ~Reason.CATCH_UP
