@@ -43,7 +43,7 @@ from gossipchat.cluster.membership.core.workload import (
 )
 from gossipchat.cluster.membership.events import Effect
 from gossipchat.cluster.membership.remembered import MAX_DEPARTED
-from gossipchat.cluster.wire.frames import ShortClaim
+from gossipchat.cluster.wire.frames import Claims, ShortClaim
 from gossipchat.cluster.wire.memberlist import (
     NO_NAME,
     Alive,
@@ -419,6 +419,8 @@ class HealState(Struct):
         default_factory=lambda: BoundedDict(MAX_FLOOD_QUEUE)
     )
     """The claims in the latest heals, of which every link brings a copy."""
+    senders: dict[Claims, list[AuthorKey]] = {}
+    """The heals that are about to be forwarded, with the peers that have sent each."""
     refuted_at: float = NEVER
     """When this node last incremented its incarnation as part of a heal."""
     greeted: Cooldowns = msgspec.field(default_factory=Cooldowns)

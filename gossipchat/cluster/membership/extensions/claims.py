@@ -81,7 +81,8 @@ def send_heal(
     """Send and apply the alive claims with which this node ends a partition."""
     if not state.pace.allows(HEALS, now):
         return _apply_short_claims(state, None, claims, now)
-    effects = _forward_heal(state, None, _not_yet_forwarded(state, claims), now)
+    new_claims = _not_yet_forwarded(state, claims)
+    effects = _heal_frames(state, new_claims, ()) + _begin_heal(state, new_claims, now)
     return effects + _apply_heal(state, None, claims, now)
 
 
@@ -90,6 +91,9 @@ def handle_heal(
 ) -> list[Effect]:
     """Forward a heal unless it has nothing new, and then apply it."""
     state.flood.received_at = now
+    if senders := state.healing.senders.get(frame):
+        senders.append(peer)
+        return []
     # Heals that start at the same time have most of their claims in common.
     claims = _not_yet_forwarded(state, frame.short_claims)
     resumption = state.resumption
@@ -100,9 +104,10 @@ def handle_heal(
     frames_per_heal = ceil(state.members.count / MAX_CLAIMS)
     if not has_news or not state.pace.allows(HEALS, now, amount=1 / frames_per_heal):
         return _apply_short_claims(state, peer, claims, now)
-    effects = _forward_heal(state, peer, claims, now)
-    # The timer lets the driver write the frames before any time is spent on the claims.
-    return [*effects, after(0.0, _apply_heal, peer, tuple(claims))]
+    state.healing.senders[frame] = [peer]
+    # On a busy host, other peers' copies are waiting already, and they need none back.
+    timer = after(0.0, _forward_heal, frame, tuple(claims))
+    return [*_begin_heal(state, claims, now), timer]
 
 
 def _linked_at(state: MembershipState, peer: AuthorKey | None) -> float:
@@ -160,21 +165,33 @@ def _is_newer(state: MembershipState, claim: ShortClaim) -> bool:
     return claim.incarnation > member.incarnation
 
 
-def _forward_heal(
-    state: MembershipState,
-    sender: AuthorKey | None,
-    claims: Sequence[ShortClaim],
-    now: float,
+def _begin_heal(
+    state: MembershipState, claims: Sequence[ShortClaim], now: float
 ) -> list[Effect]:
     flood.drop_outdated(state, claims)
-    effects: list[Effect] = [
-        SendOverLinks(Claims(short_claims=tuple(chunk), is_heal=True), exclude=sender)
-        for chunk in batched(claims, MAX_CLAIMS)
-    ]
-    effects += heal.make_way(state, len(claims), now)
+    effects = heal.make_way(state, len(claims), now)
     for claim in claims:
         state.healing.forwarded.put(claim, None)
     return effects
+
+
+def _forward_heal(
+    state: MembershipState, frame: Claims, claims: Sequence[ShortClaim], now: float
+) -> list[Effect]:
+    senders = state.healing.senders.pop(frame)
+    # The timer lets the driver write the frames before any time is spent on the claims.
+    timer = after(0.0, _apply_heal, senders[0], claims)
+    return [*_heal_frames(state, claims, senders), timer]
+
+
+def _heal_frames(
+    state: MembershipState, claims: Sequence[ShortClaim], senders: Sequence[AuthorKey]
+) -> list[Effect]:
+    peers = tuple(peer for peer in state.links if peer not in senders)
+    return [
+        SendOverLinks(Claims(short_claims=tuple(chunk), is_heal=True), to=peers)
+        for chunk in batched(claims if peers else (), MAX_CLAIMS)
+    ]
 
 
 def _apply_heal(

@@ -141,13 +141,32 @@ def test_heal_is_forwarded_once_and_at_once_even_at_the_ceiling() -> None:
     node.receive(b.dead(BOB, by=b.ME))
     heal = heal_for(node, [BOB], incarnation=2)
 
-    first = node.receive_frame(EVES_KEY, heal)
+    node.receive_frame(EVES_KEY, heal)
+    first = node.advance(0)
     second = node.receive_frame(b.key_of("ann"), heal)
 
-    assert first.of(SendOverLinks) == [SendOverLinks(heal, exclude=EVES_KEY)]
+    others = {b.key_of("ann"), b.key_of("joe")}
+    assert [(sent.frame, set(sent.to)) for sent in first.of(SendOverLinks)] == [
+        (heal, others)
+    ]
     assert second == []
     assert node.advance(10).flooded(to="joe") == []
     assert node.status(BOB) is Status.ALIVE
+
+
+@pytest.mark.parametrize("sender_count", [2, 3])
+def test_heal_is_not_sent_to_peers_whose_copies_were_read_in_the_same_turn(
+    sender_count: int,
+) -> None:
+    node = linked_node()
+    heal = heal_for(node, [BOB], incarnation=2)
+
+    for peer in PEERS[:sender_count]:
+        node.receive_frame(b.key_of(peer), heal)
+
+    recipients = [sent.to for sent in node.advance(10).of(SendOverLinks)]
+    assert recipients == [(b.key_of(peer),) for peer in PEERS[sender_count:]]
+    assert node.incarnation(BOB) == 2
 
 
 def test_heals_beyond_their_limit_spread_like_ordinary_claims() -> None:
@@ -156,8 +175,8 @@ def test_heals_beyond_their_limit_spread_like_ordinary_claims() -> None:
     for incarnation in range(2, 100):
         node.receive_frame(EVES_KEY, heal_for(node, [BOB], incarnation))
 
-    assert len(node.effects.frames(Claims)) == HEALS.burst
     assert (ClaimKind.ALIVE, BOB, 99) in node.advance(1).flooded(to="joe")
+    assert sum(frame.is_heal for frame in node.effects.frames(Claims)) == HEALS.burst
 
 
 def test_heals_that_this_node_starts_are_sent_at_a_limited_rate_but_all_applied() -> (

@@ -3,7 +3,6 @@
 import pytest
 
 from gossipchat.base.containers import batched
-from gossipchat.cluster.effects import SendOverLinks
 from gossipchat.cluster.membership.events import Status
 from gossipchat.cluster.membership.extensions.claims import HEALS
 from gossipchat.cluster.membership.extensions.flood import short_alive
@@ -105,6 +104,8 @@ def test_heal_is_forwarded_at_once_however_many_frames_it_takes() -> None:
     for chunk in batched(members, MAX_CLAIMS):
         claims = tuple(short_alive(member, incarnation=2) for member in chunk)
         frame = Claims(short_claims=claims, is_heal=True)
-        effects = node.receive_frame(b.key_of(EVE), frame)
+        node.receive_frame(b.key_of(EVE), frame)
 
-        assert [each.frame for each in effects.of(SendOverLinks)] == [frame]
+        assert [each for each in node.advance(0).frames(Claims) if each.is_heal] == [
+            frame
+        ]
