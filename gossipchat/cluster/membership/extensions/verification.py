@@ -85,7 +85,8 @@ def handle_suspected(
             check.accusers[accuser] = None
         return []
     if accuser != state.local.name and state.local not in _verifiers(state, suspect):
-        is_new = suspect.changed_at == now and not state.is_group_failure
+        is_large = state.members.live_count > detours.MAX_SEARCHED_MEMBERS
+        is_new = is_large and suspect.changed_at == now and not state.is_group_failure
         # Most suspects refute within this time, and so are spared the pings.
         delay = state.config.verification_window / 2
         return [after(delay, _ping_as_bystander, suspect)] if is_new else []
@@ -195,12 +196,11 @@ def _ping_as_bystander(
     state: MembershipState, suspect: MemberRecord, now: float
 ) -> list[Effect]:
     """Ping a lone suspect, because its verifiers ask only some members for help."""
+    if suspect.name not in state.members.suspects or state.is_group_failure:
+        return []
+    if suspect.is_paused or not suspect.needs_verification or state.is_quiet(now):
+        return []
     size = state.members.live_count
-    if size <= detours.MAX_SEARCHED_MEMBERS or state.is_group_failure:
-        return []
-    is_suspect = suspect.name in state.members.suspects and not suspect.is_paused
-    if not is_suspect or not suspect.needs_verification or state.is_quiet(now):
-        return []
     is_chosen = size <= BYSTANDER_PINGS or state.rng.random() < BYSTANDER_PINGS / size
     return [check_on_suspect(state, suspect, None, now)] if is_chosen else []
 
