@@ -189,8 +189,6 @@ class SendOverLinks(Struct, frozen=True):
     frame: MembershipFrame | TeamFrame | KeyValueFrame
     to: tuple[AuthorKey, ...] = ()
     """The recipients. If this is empty, the frame is sent to all linked peers."""
-    exclude: AuthorKey | None = None
-    """A peer to skip, usually the one that the frame came from."""
 
 
 # --- Messages from routing ------------------------------------------------------------

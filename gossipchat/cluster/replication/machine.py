@@ -312,12 +312,12 @@ class Replication:
                 self.state.history.record_join(now)
             case shared.WantLink(peer, address):
                 return self.overlay.ensure_working_link(peer, address, now)
-            case shared.SendOverLinks(frame, to, exclude):
+            case shared.SendOverLinks(frame, to):
                 # These frames are sent immediately, even over busy links.
                 return [
                     neighbor.send((frame,), now)
                     for neighbor in self.state.links.values()
-                    if neighbor.peer != exclude and (not to or neighbor.peer in to)
+                    if not to or neighbor.peer in to
                 ]
         return []
 
