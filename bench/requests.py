@@ -285,7 +285,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--runs",
         type=options.integer(),
-        default=5,
+        default=7,
         help="runs of each measurement (default: %(default)s)",
     )
     parser.add_argument(

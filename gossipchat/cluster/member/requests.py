@@ -46,6 +46,10 @@ from gossipchat.cluster.transfers.machine import IDLE, Transfers
 MAX_SUBMISSIONS_PER_TURN = 512
 """Number of calls and replies that are sent together, in a few milliseconds."""
 
+MIN_SUBMISSIONS_PER_TURN = 16
+"""Of more than this many, only half are sent together. The other member can then work
+on them while this one prepares the rest, instead of each waiting for the other."""
+
 OnResult = Callable[[CallResult], None]
 """The ``token`` of a call, which is called on the reactor with the call's result."""
 
@@ -145,7 +149,11 @@ class RequestService:
         if self._is_closed:
             return False
         items: list[Submission] = []
-        for _ in range(min(len(self._submitted), MAX_SUBMISSIONS_PER_TURN)):
+        count = len(self._submitted)
+        if count > MIN_SUBMISSIONS_PER_TURN:
+            half = max(count // 2, MIN_SUBMISSIONS_PER_TURN)
+            count = min(half, MAX_SUBMISSIONS_PER_TURN)
+        for _ in range(count):
             item = self._submitted.popleft()
             if type(item) is Call:
                 self._waiting.add(item.token)
