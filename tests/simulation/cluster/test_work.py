@@ -8,6 +8,7 @@ logarithmic. They include the routine probes that are sent meanwhile.
 from collections import Counter
 from collections.abc import Callable
 from math import log2
+from statistics import median
 
 import pytest
 from twisted.internet.task import Clock
@@ -110,10 +111,9 @@ def test_work_per_node_for_a_join_a_partition_and_a_heal_is_limited(size: int) -
     assert heal[LOG_LINES] <= 15
 
 
-@pytest.mark.full
-def test_nodes_that_are_short_of_cpu_time_detect_a_partition_and_recover() -> None:
-    """Each node gets as much CPU time as one of 128 nodes on two cores."""
-    cluster = SimulatedCluster(1, LAB_NETWORK)
+def split_and_heal_slow_nodes(seed: int) -> float:
+    """Give each node the CPU time of one of 128 on two cores, and time a detection."""
+    cluster = SimulatedCluster(seed, LAB_NETWORK)
     names = cluster.start_converged(32)
     cluster.run(3)
     for name in names:
@@ -121,13 +121,22 @@ def test_nodes_that_are_short_of_cpu_time_detect_a_partition_and_recover() -> No
     left, right = names[:16], names[16:]
 
     cluster.partition(left, right)
-    cluster.run(25)  # Detection takes 17 to 22 s, depending on the seed.
-    assert has_detected_partition(cluster, left, right)
+    cut_at = cluster.scheduler.now
+    assert cluster.run_until(lambda: has_detected_partition(cluster, left, right), 35)
+    seconds = cluster.scheduler.now - cut_at
+    cluster.run(3)
 
     cluster.heal()
     cluster.run(5)
     assert cluster.membership_converged()
     assert not members_reported_as(cluster, DEAD, since=cluster.scheduler.now - 5)
+    return seconds
+
+
+@pytest.mark.full
+def test_nodes_that_are_short_of_cpu_time_detect_a_partition_and_recover() -> None:
+    # Most seeds take 17 to 22 s, but about one in five takes up to 34 s.
+    assert median(map(split_and_heal_slow_nodes, (1, 2, 3))) <= 22
 
 
 @pytest.mark.full
